@@ -6,8 +6,8 @@ import { waitFor } from "../../tests/kits/base/wait.ts";
 import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
   introduce,
-  proveStream,
   SHORT_TIMEOUTS,
+  signStreamResponse,
   startTransportNode,
   type TransportTestNode,
   untilConnected,
@@ -89,7 +89,7 @@ const BAD_STREAMS: readonly [string, Uint8Array][] = [
 Deno.test("the transport drops a stream with invalid frames, and reconnects", async (t) => {
   for (const [what, bytes] of BAD_STREAMS) {
     await t.step(what, async () => {
-      const fake = fakePeer((request) => streamOf(proveStream(request, "b"), bytes));
+      const fake = fakePeer((request) => streamOf(signStreamResponse(request, "b"), bytes));
       await withFakePeer(fake, async (victim) => {
         await waitFor("it was opened again", () => fake.openings() >= 3);
         assertEquals(victim.messages, []);
@@ -99,7 +99,7 @@ Deno.test("the transport drops a stream with invalid frames, and reconnects", as
 });
 
 Deno.test("the transport drops an idle stream and reconnects, without reporting the peer as down", async () => {
-  const fake = fakePeer((request) => streamOf(proveStream(request, "b")));
+  const fake = fakePeer((request) => streamOf(signStreamResponse(request, "b")));
   await withFakePeer(fake, async (victim) => {
     await waitFor("it was opened again", () => fake.openings() >= 2);
     assert(!victim.evidence.includes("gone 9"));
@@ -158,7 +158,7 @@ Deno.test("createHttpTransport() refuses a request with an invalid Host header",
 
 for (const version of ["8", "2-3"]) {
   Deno.test(`the transport opens no stream to a peer of protocol version ${version}`, async () => {
-    const fake = fakePeer((request) => streamOf(proveStream(request, "b")), version);
+    const fake = fakePeer((request) => streamOf(signStreamResponse(request, "b")), version);
     const node = await startTransportNode(1);
     try {
       node.transport.setPeers(new Map([[9, fake.address]]));
@@ -173,7 +173,9 @@ for (const version of ["8", "2-3"]) {
 
 Deno.test("createHttpTransport() trusts no server that does not know the secret", async () => {
   const guess = new TextEncoder().encode("a guess");
-  const fake = fakePeer((request) => streamOf(proveStream(request, "b", guess), encodeFrame(message("vote", 9))));
+  const fake = fakePeer((request) =>
+    streamOf(signStreamResponse(request, "b", guess), encodeFrame(message("vote", 9)))
+  );
   const node = await startTransportNode(1);
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
@@ -188,7 +190,7 @@ Deno.test("createHttpTransport() trusts no server that does not know the secret"
 
 Deno.test("createHttpTransport() reports that another process answers at a peer's address", async () => {
   let boots = 0;
-  const fake = fakePeer((request) => streamOf(proveStream(request, `boot ${++boots}`)));
+  const fake = fakePeer((request) => streamOf(signStreamResponse(request, `boot ${++boots}`)));
   const node = await startTransportNode(1, { limits: { ...SHORT_TIMEOUTS, silenceMs: 60 } });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));

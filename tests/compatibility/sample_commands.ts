@@ -19,7 +19,7 @@ import { NEWEST_LEVEL } from "../../server/platform/state/level.ts";
 import { LEVEL, type NodeMachine, type StatePart } from "../../server/platform/state/machine.ts";
 import { MEMBER_TABLE } from "../../server/platform/state/member_table.ts";
 import { type NamedToken, TOKENS } from "../../server/platform/tokens.ts";
-import { sampleBackup, usableTarget } from "../kits/pg/archive/archive_kit.ts";
+import { sampleBackup, usableRepositoryReport } from "../kits/pg/archive/archive_kit.ts";
 
 export interface PartCommand {
   readonly part: StatePart;
@@ -165,7 +165,7 @@ export function rareCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
     ]),
     ...backupCommands(machine, draw),
     ...!archive ? [] : commandsOf(ARCHIVE, [
-      { type: "target", member: id, report: isSet ? usableTarget() : null },
+      { type: "target", member: id, report: isSet ? usableRepositoryReport() : null },
       { type: "keys", keys: [key], replaces: isSet, atMs },
       { type: "keys_kept", ids: [key.id] },
       { type: "end", epoch, isFollowed: isSet },

@@ -26,8 +26,8 @@ export async function outcomeOf(action: () => Promise<unknown>): Promise<string>
 /** Logs in to a host's PostgreSQL port as the application. See {@linkcode outcomeOf} for the result. */
 export function tryLogin(host: Host, database = "postgres"): Promise<string> {
   return outcomeOf(async () => {
-    const place = { ...host.router, port: PORTS.postgres };
-    using _session = await connectPostgres({ place, database, timeoutMs: LOGIN_TIMEOUT_MS });
+    const address = { ...host.router, port: PORTS.postgres };
+    using _session = await connectPostgres({ address, database, timeoutMs: LOGIN_TIMEOUT_MS });
   });
 }
 

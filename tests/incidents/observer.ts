@@ -89,7 +89,7 @@ async function claimAboutWrites(testbed: Testbed, host: Host, status: ClusterJso
 /** Logs in through a node's router. Returns the SQLSTATE of a failure, which may be empty, or null after a success. */
 async function tryNodeRouter({ host }: Router): Promise<string | null> {
   try {
-    using session = await connectPostgres({ place: host.router, timeoutMs: CONNECT_TIMEOUT_MS });
+    using session = await connectPostgres({ address: host.router, timeoutMs: CONNECT_TIMEOUT_MS });
     return session.parameters.get("in_hot_standby") === "on" ? "" : null;
   } catch (error) {
     if (!(error instanceof WireError)) throw error;
@@ -148,7 +148,7 @@ export class Observer implements AsyncDisposable {
   async start(): Promise<void> {
     await this.ledger.untilAcknowledged(3 * WRITERS);
     for (const host of this.#testbed.nodes) {
-      this.#idleSessions.set(host, await connectPostgres({ place: host.router }));
+      this.#idleSessions.set(host, await connectPostgres({ address: host.router }));
       this.#scope.spawn((signal) => this.#sampleStatus(host, signal));
       this.#scope.spawn((signal) => this.#sampleLogins(routerOf(host), signal));
     }

@@ -82,7 +82,7 @@ async function writeThroughRouters(cluster: PgCluster, standalonePort: number): 
   assert(first);
   for (const address of [...cluster.routers(), { ...first, port: standalonePort }]) {
     await until(async () => {
-      using session = await connectPostgres({ place: address });
+      using session = await connectPostgres({ address: address });
       return await session.query("insert into samples values (1)");
     }, { what: "each router accepts a write" });
   }
@@ -121,11 +121,11 @@ for (const [outage, startOutage] of Object.entries(OUTAGES)) {
         await dns[Symbol.asyncDispose]();
         dns = await startOutage();
         await crashWithUnreplicatedWal(cluster);
-        await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
+        await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
         await untilLogged(primary, AGENT.rewound);
         await cluster.settled();
 
-        await cluster.lead(cluster.node(2).agent);
+        await cluster.transferLeadership(cluster.node(2).agent);
         await runCtl(cluster, `node reinit ${primary.id} --yes --timeout 3min`);
         await untilLogged(primary, AGENT.cloned);
         await writeThroughRouters(cluster, routerPort);

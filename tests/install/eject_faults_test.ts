@@ -1,6 +1,6 @@
 /**
  * Tests `pgraft eject`, which turns a node's data directory into a plain PostgreSQL server, on nodes in unusual states.
- * `askAsClient()` queries the ejected server, and each INSERT adds 100 rows.
+ * `queryAsClient()` queries the ejected server, and each INSERT adds 100 rows.
  *
  * @module
  */
@@ -11,10 +11,16 @@ import { historyFileName, readControl, walSegmentName } from "../../pg/instance/
 import { type DocMachine, MACHINES_NEED, withMachines } from "../kits/docs/machines.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { joinTokensIn } from "../kits/nodes/init_kit.ts";
-import { canMakeNetworks, giveToNodes, startProcess, until } from "../kits/nodes/mod.ts";
+import { canMakeNetworks, chownToNodeUser, startProcess, until } from "../kits/nodes/mod.ts";
 import { localCommandOf } from "../kits/nodes/recover_kit.ts";
-import { askAsClient, assertRefused, ejectAndStart, runScript, startCommandIn } from "../kits/postgres/eject_kit.ts";
-import { bothStandbys, freezeTitled, LONG_STATEMENT_MS, valueOn, writeWal } from "../kits/postgres/hardship_kit.ts";
+import { assertRefused, ejectAndStart, queryAsClient, runScript, startCommandIn } from "../kits/postgres/eject_kit.ts";
+import {
+  bothStandbys,
+  freezeProcessByTitle,
+  LONG_STATEMENT_MS,
+  valueOn,
+  writeWal,
+} from "../kits/postgres/fault_test_kit.ts";
 import { runCtl } from "../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, processesNaming, withPgCluster } from "../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../kits/postgres/scenario_kit.ts";
@@ -69,7 +75,7 @@ Deno.test("an ejected primary keeps its timeline, unlogged tables, settings and 
       // Create the state that must survive, and a slot of pgraft's that must not.
       const space = join(cluster.root, "space");
       await Deno.mkdir(space);
-      await giveToNodes(space);
+      await chownToNodeUser(space);
       await node.query(`create tablespace space location '${space}'`);
       await node.query("create unlogged table cache tablespace space as select 7 n; grant all on cache to app");
       await node.query("select pg_create_logical_replication_slot('mine', 'pgoutput')");
@@ -113,7 +119,7 @@ Deno.test("an ejected primary keeps its timeline, unlogged tables, settings and 
       await runScript(`find ${node.agent.directory} ${dirname(node.agent.configFile)} -mindepth 1 \\
       -path ${node.dataDir} -prune -o -type f -exec rm -f {} +; rm -r ${node.agent.directory}/run`);
       await runScript(start);
-      await askAsClient(node, INSERT);
+      await queryAsClient(node, INSERT);
 
       const expected = {
         "select n from cache": "7",
@@ -126,12 +132,12 @@ Deno.test("an ejected primary keeps its timeline, unlogged tables, settings and 
         "select ssl from pg_stat_ssl where pid = pg_backend_pid()": "t",
         "select current_setting('pgraft.node_id', true)": "",
       };
-      for (const [sql, value] of Object.entries(expected)) assertEquals(await askAsClient(node, sql), value, sql);
+      for (const [sql, value] of Object.entries(expected)) assertEquals(await queryAsClient(node, sql), value, sql);
 
       // The first reject rule was unset above, so only the second applies.
       await assertRejects(() => node.connect("template1"), Error, "rejects connection");
       using _admitted = await connectPostgres({
-        place: { host: "127.0.0.1", port: node.port, user: "app" },
+        address: { host: "127.0.0.1", port: node.port, user: "app" },
         database: "template1",
       });
     },
@@ -155,7 +161,7 @@ Deno.test("an ejected standby replays all its WAL onto a new timeline, once all 
     }
 
     // Freeze replay, so that the standby receives rows that it has not applied.
-    await freezeTitled(standby, /: startup/);
+    await freezeProcessByTitle(standby, /: startup/);
     await first.query(INSERT);
     const end = await valueOn(first, "select pg_current_wal_flush_lsn()");
     const flushed = `select count(*) from pg_stat_replication where flush_lsn >= '${end}'`;
@@ -175,10 +181,10 @@ Deno.test("an ejected standby replays all its WAL onto a new timeline, once all 
 
     assertMatch(await ejectAndStart(run), mayLackCommitsMessage(first.id));
 
-    await askAsClient(standby, INSERT);
-    assertEquals(await askAsClient(standby, ROWS), "200");
-    assert(Number(await askAsClient(standby, TIMELINE)) > timeline);
-    assertEquals(await askAsClient(standby, SLOTS), hasSlots ? "mine" : "");
+    await queryAsClient(standby, INSERT);
+    assertEquals(await queryAsClient(standby, ROWS), "200");
+    assert(Number(await queryAsClient(standby, TIMELINE)) > timeline);
+    assertEquals(await queryAsClient(standby, SLOTS), hasSlots ? "mine" : "");
   }));
 
 Deno.test("a crashed primary is ejected even if it cannot open as a hot standby and nobody can log in", () => {
@@ -208,9 +214,9 @@ Deno.test("a crashed primary is ejected even if it cannot open as a hot standby 
     await node.kill();
 
     assertMatch(await ejectAndStart(run), /last known primary[^]*Recovery completed on timeline/);
-    await askAsClient(node, INSERT);
-    assertEquals(await askAsClient(node, ROWS), "200");
-    assertEquals(await askAsClient(node, "select gid from pg_prepared_xacts"), "many");
+    await queryAsClient(node, INSERT);
+    assertEquals(await queryAsClient(node, ROWS), "200");
+    assertEquals(await queryAsClient(node, "select gid from pg_prepared_xacts"), "many");
   });
 });
 
@@ -227,8 +233,8 @@ Deno.test("a crashed primary is ejected with a logical slot that its pending wal
     await node.kill();
 
     await ejectAndStart(run);
-    assertEquals(await askAsClient(node, "select slot_name from pg_replication_slots"), "mine");
-    assertEquals(await askAsClient(node, "show max_connections") === "7", false);
+    assertEquals(await queryAsClient(node, "select slot_name from pg_replication_slots"), "mine");
+    assertEquals(await queryAsClient(node, "show max_connections") === "7", false);
   }));
 
 Deno.test("a crashed primary is ejected close to transaction ID wraparound, and with a corrupted Raft log", () =>
@@ -257,8 +263,8 @@ Deno.test("a crashed primary is ejected close to transaction ID wraparound, and 
       await ejectAndStart(run),
       /Could not read the Raft log of node1[^]*Verify manually[^]*Recovery completed/,
     );
-    assertEquals(await askAsClient(node, ROWS), "100");
-    assertEquals(await askAsClient(node, "show work_mem"), "6MB");
+    assertEquals(await queryAsClient(node, ROWS), "100");
+    assertEquals(await queryAsClient(node, "show work_mem"), "6MB");
   }));
 
 Deno.test("a killed agent's guard process leaves the ejected server alone, and nothing is archived into the repository", () =>
@@ -269,7 +275,7 @@ Deno.test("a killed agent's guard process leaves the ejected server alone, and n
       const run = await localCommandOf(node.agent);
       const target = join(cluster.root, "target");
       await Deno.mkdir(target);
-      await giveToNodes(target);
+      await chownToNodeUser(target);
       await node.query("select pg_switch_wal()");
 
       // Freeze the guard, so that it notices the agent's death only after the ejection.
@@ -293,7 +299,7 @@ Deno.test("a killed agent's guard process leaves the ejected server alone, and n
       for (const pid of frozen) Deno.kill(pid, "SIGCONT");
       await until(() => guards().length === 0 || null, { what: "the guard has ended" });
 
-      assertEquals(await askAsClient(node, "show archive_mode"), "off");
+      assertEquals(await queryAsClient(node, "show archive_mode"), "off");
       assertEquals(await Array.fromAsync(Deno.readDir(target)), []);
     },
   ));
@@ -310,7 +316,7 @@ Deno.test("an incomplete data directory is refused, and an interrupted ejection 
 
     // Take a base backup, and a snapshot of the node after a crash with 300,000 more rows.
     await runScript(`mkdir -m 700 ${clone}`);
-    await giveToNodes(clone);
+    await chownToNodeUser(clone);
     await runCtl(cluster, "config hba add copies 'local replication all trust'");
     await until(() => runProgram(node, "pg_basebackup", `${login} -D ${clone} -c fast -X fetch`), {
       what: "the base backup succeeds",
@@ -325,15 +331,15 @@ Deno.test("an incomplete data directory is refused, and an interrupted ejection 
       t.step(name, async () => {
         await node.kill();
         await runScript(`rm -rf ${directory}; cp -a ${snapshot} ${directory}; cd ${dataDir}; ${script}`);
-        await giveToNodes(directory);
+        await chownToNodeUser(directory);
         await check();
       });
 
     /** Ejects the node, and asserts that it has every row and accepts writes. */
     const assertEjects = async (): Promise<void> => {
       assertNotMatch(await ejectAndStart(run), /Warning/);
-      await askAsClient(node, INSERT);
-      assertEquals(await askAsClient(node, ROWS), "300100");
+      await queryAsClient(node, INSERT);
+      assertEquals(await queryAsClient(node, ROWS), "300100");
     };
 
     const asClone = `cd /; rm -r ${dataDir}; cp -a ${clone} ${dataDir}`;
@@ -433,8 +439,8 @@ Deno.test("an incomplete data directory is refused, and an interrupted ejection 
           "true",
           async () => {
             await using eject = startProcess({ name: "eject", command, args });
-            const startup = await freezeTitled(node, /pgraft_eject: startup/);
-            await assertRejects(() => askAsClient(node, "select"));
+            const startup = await freezeProcessByTitle(node, /pgraft_eject: startup/);
+            await assertRejects(() => queryAsClient(node, "select"));
 
             eject.signal("SIGSTOP");
             Deno.kill(startup, "SIGCONT");

@@ -71,7 +71,7 @@ async function survivesFailover(): Promise<void> {
   await podman("kill", primary.name);
 
   await queryWhenOpen(router, "update items set embedding = '[41.9,0]' where id = 7");
-  using connection = await connectPostgres({ place: router });
+  using connection = await connectPostgres({ address: router });
   await connection.query("set enable_seqscan = off");
   assertMatch((await connection.query(`explain ${NEAREST}`)).rows.join(), /Index Scan using nearest/);
   assertEquals((await connection.query(NEAREST)).rows, [["7"]]);

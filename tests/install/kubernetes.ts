@@ -75,7 +75,7 @@ export async function startKubernetes({ hasKubelets = true } = {}): Promise<Kube
   });
   const run = (script: string): Promise<string> => runTool(["bash", "-ec", script], { cwd: REPOSITORY_ROOT, env });
   const untilRuns = (what: string, script: string): Promise<string> =>
-    until(() => run(script), { what, timeoutMs: START_TIMEOUT_MS, longestPauseMs: 1000, vain: () => ended });
+    until(() => run(script), { what, timeoutMs: START_TIMEOUT_MS, longestPauseMs: 1000, abortIf: () => ended });
   const create = (object: object): Promise<string> =>
     run(`kubectl create -f - <<'END'\n${JSON.stringify(object)}\nEND`);
 

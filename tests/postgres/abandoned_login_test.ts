@@ -1,11 +1,11 @@
-import { LIMIT_MS, untilInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 const ATTEMPTS = 40;
 /** These deadlines expire at different steps of a login: before the socket has connected, and after. */
 const SHORT_TIMEOUTS_MS = [0, 1, 2, 3];
 
 Deno.test("a login that is abandoned at its deadline leaves no session on the server", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     const settings = { application_name: "abandoned" };
 
@@ -17,5 +17,5 @@ Deno.test("a login that is abandoned at its deadline leaves no session on the se
     }
 
     const listSessions = () => instance.query("select from pg_stat_activity where application_name = 'abandoned'");
-    await untilInstance("all abandoned sessions have ended", async () => (await listSessions()).length === 0);
+    await waitUntil("all abandoned sessions have ended", async () => (await listSessions()).length === 0);
   }));

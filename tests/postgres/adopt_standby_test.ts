@@ -4,15 +4,15 @@ import {
   hasReplayedAll,
   LIMIT_MS,
   readRows,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import type { ShutdownCheckpoint } from "../../pg/instance/host/control_file.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 
 Deno.test("adoptStandby() accepts a standby only if its WAL ends with the primary's shutdown checkpoint", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
     const { instance, dataDir } = standby;
@@ -26,7 +26,7 @@ Deno.test("adoptStandby() accepts a standby only if its WAL ends with the primar
     // The standby has replayed WAL beyond the given checkpoint.
     await primary.instance.query("checkpoint");
     await writeRow(primary, 1);
-    await untilInstance("b has replayed", () => hasReplayedAll(standby, primary));
+    await waitUntil("b has replayed", () => hasReplayedAll(standby, primary));
     await instance.stop("fast");
     const standbyCheckpoint = await instance.data.inspect();
     assert(standbyCheckpoint.kind === "present");
@@ -35,13 +35,13 @@ Deno.test("adoptStandby() accepts a standby only if its WAL ends with the primar
     // Get the primary's real shutdown checkpoint to the standby.
     await instance.start();
     await writeRow(primary, 2);
-    await untilInstance("b has replayed", () => hasReplayedAll(standby, primary));
+    await waitUntil("b has replayed", () => hasReplayedAll(standby, primary));
     await primary.instance.stop("fast");
     const shutdownCheckpoint = await primary.instance.data.inspect();
     assert(shutdownCheckpoint.kind === "present");
     // A standby that lost its connection on a busy machine gets the last record from here.
     await primary.instance.start();
-    await untilInstance(
+    await waitUntil(
       "b has the checkpoint",
       async () =>
         ((await instance.status.observe({ timeoutMs: LIMIT_MS })).replayLsn ?? 0) > shutdownCheckpoint.checkpointLsn,

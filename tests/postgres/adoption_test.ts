@@ -8,8 +8,8 @@ import {
   readRows,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { listAdoptionProblems } from "../../pg/instance/adoption_checks.ts";
@@ -70,7 +70,7 @@ async function problemsOf(server: TestInstance): Promise<string> {
 Deno.test(
   "an adopted database starts as a standby that rejects clients, and its configuration files are backed up",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const settings = ["wal_level = minimal", "max_wal_senders = 0", "synchronous_standby_names = 'former'"];
       const server = await createForeignDatabase(kit, "a", settings);
       const { dataDir, instance } = server;
@@ -164,7 +164,7 @@ Deno.test("adopt() leaves an unsuitable database untouched, and says how to fix 
         ({ dataDir }) => chmod(dataDir, 0o755),
       ],
     ];
-  await withKit(async (kit) => {
+  await withInstances(async (kit) => {
     const original = await createForeignDatabase(kit, "original");
     let number = 0;
     for (const [name, expected, prepare] of cases) {
@@ -190,7 +190,7 @@ Deno.test("adopt() leaves an unsuitable database untouched, and says how to fix 
 });
 
 Deno.test("adopt() changes no file if the configured superuser does not exist", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await createForeignDatabase(kit, "a");
     const other = await kit.make("a", { superuser: "nobody_here" });
 
@@ -199,11 +199,11 @@ Deno.test("adopt() changes no file if the configured superuser does not exist", 
     assertEquals(await Deno.readTextFile(join(server.dataDir, "pg_hba.conf")), ORIGINAL_HBA);
 
     await server.instance.bootstrap.adopt({ resumes: false });
-    await untilInstance("standby.signal exists", () => pathExists(join(server.dataDir, "standby.signal")));
+    await waitUntil("standby.signal exists", () => pathExists(join(server.dataDir, "standby.signal")));
   }));
 
 Deno.test("adopt() accepts a data directory without postgresql.conf, as on Debian", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { dataDir, instance } = await createForeignDatabase(kit, "a");
     await Deno.remove(join(dataDir, "postgresql.conf"));
 
@@ -215,7 +215,7 @@ Deno.test("adopt() accepts a data directory without postgresql.conf, as on Debia
 Deno.test(
   "adopt() keeps commit timestamps that were enabled only on the server's command line",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const parameters = new Map([["track_commit_timestamp", "on"]]);
       await createForeignDatabase(kit, "a");
       const { dataDir, instance, options: { binaries } } = await kit.make("a", { superuser: "boss", parameters });

@@ -20,8 +20,8 @@ import {
   rewriting,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
@@ -39,8 +39,8 @@ const UNEXPECTED_FRAME = "has an unexpected";
 async function startStreaming(standby: TestInstance, source: TestInstance): Promise<void> {
   await standby.instance.files.render(following(source, "b"));
   await standby.instance.start();
-  await untilInstance("the standby streams", () => isStreaming(standby));
-  await untilInstance("the standby has caught up", () => hasReplayedAll(standby, source));
+  await waitUntil("the standby streams", () => isStreaming(standby));
+  await waitUntil("the standby has caught up", () => hasReplayedAll(standby, source));
 }
 
 /** The sessions and temporary slots that a running backup holds on its source. */
@@ -62,7 +62,7 @@ function afterEachBatch(event: () => Promise<void>): Link {
 }
 
 Deno.test("a clone includes the WAL written during the backup, and none of the running server's temporary files", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     await writeRow(source, 1);
     await source.instance.query("create unlogged table public.gone (id int)");
@@ -91,7 +91,7 @@ Deno.test("a clone includes the WAL written during the backup, and none of the r
     assert(names.includes("backup_label") && names.includes("standby.signal"));
     const slots = Deno.readDir(join(clone.dataDir, "pg_replslot"));
     assertEquals(await Array.fromAsync(slots), []);
-    await untilInstance(
+    await waitUntil(
       "the source has released the backup",
       async () => await countBackupSessionsAndSlots(source) === 0,
     );
@@ -111,7 +111,7 @@ Deno.test("a clone includes the WAL written during the backup, and none of the r
 Deno.test(
   "clone() copies from a standby that keeps replaying WAL",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const primary = await kit.primary("a");
       await writeRow(primary, 1);
       const source = await kit.standby("s", primary);
@@ -128,13 +128,15 @@ Deno.test(
           await writeRow(primary, written);
           if (written === 5) await primary.instance.query("checkpoint");
           await primary.instance.query("select pg_switch_wal()");
-          await untilInstance("the source has replayed the row", () => hasReplayedAll(source, primary));
+          await waitUntil("the source has replayed the row", () => hasReplayedAll(source, primary));
         }),
       ));
 
       assert(written > 5);
-      await untilInstance("the source has released the backup", async () =>
-        await countBackupSessionsAndSlots(source) === 0);
+      await waitUntil(
+        "the source has released the backup",
+        async () => await countBackupSessionsAndSlots(source) === 0,
+      );
 
       // Without an upstream, the clone reaches a consistent state with a prefix of the rows.
       await clone.instance.files.render({ ...following(primary, "b"), upstream: null });
@@ -151,12 +153,12 @@ Deno.test(
 );
 
 Deno.test("a standby that does not stream refuses to be a clone source", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const source = await kit.standby("s", primary);
     await source.instance.files.render({ ...following(primary, "s"), upstream: null });
     await source.instance.reload();
-    await untilInstance("the source has stopped streaming", async () => !await isStreaming(source));
+    await waitUntil("the source has stopped streaming", async () => !await isStreaming(source));
 
     const clone = await kit.make("b");
     await assertRejects(
@@ -175,13 +177,13 @@ function afterBegin(event: () => Promise<void>): Link {
 }
 
 Deno.test("a clone fails if the session that started its backup has ended", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     const { instance: { data, rejoin } } = await kit.make("b");
 
     const terminating = afterBegin(async () => {
       await source.instance.query("select pg_terminate_backend(active_pid) from pg_replication_slots where temporary");
-      await untilInstance("the session has ended", async () => await countBackupSessionsAndSlots(source) === 0);
+      await waitUntil("the session has ended", async () => await countBackupSessionsAndSlots(source) === 0);
     });
     const error = await assertRejects(() => rejoin.clone(cloneFrom(source, terminating)), InstanceError);
 
@@ -191,7 +193,7 @@ Deno.test("a clone fails if the session that started its backup has ended", () =
   }));
 
 Deno.test("a clone whose source is promoted reports the new timeline, and not a lack of retained WAL", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const source = await kit.standby("s", primary);
     const { instance: { rejoin } } = await kit.make("b");
@@ -200,13 +202,13 @@ Deno.test("a clone whose source is promoted reports the new timeline, and not a 
       const begunAtMs = performance.now();
       await source.instance.files.render(STANDALONE);
       await source.instance.reload();
-      await untilInstance("the source has stopped streaming", async () => !await isStreaming(source));
+      await waitUntil("the source has stopped streaming", async () => !await isStreaming(source));
       await source.instance.promote({ timeoutMs: LIMIT_MS });
       await writeRow(source, 1);
       await source.instance.query("select pg_switch_wal()");
       await writeRow(source, 2);
       await source.instance.query("select pg_switch_wal()");
-      await untilInstance("the source is due to send WAL", () => performance.now() - begunAtMs > WAL_INTERVAL_MS);
+      await waitUntil("the source is due to send WAL", () => performance.now() - begunAtMs > WAL_INTERVAL_MS);
     });
     const error = await assertRejects(() => rejoin.clone(cloneFrom(source, promoting)), InstanceError);
 
@@ -214,7 +216,7 @@ Deno.test("a clone whose source is promoted reports the new timeline, and not a 
   }));
 
 Deno.test("an interrupted clone keeps the old data, and leaves no files from which a server could start", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     const { instance: { data, rejoin } } = await kit.make("b");
     await rejoin.clone(cloneFrom(source));
@@ -227,7 +229,7 @@ Deno.test("an interrupted clone keeps the old data, and leaves no files from whi
       assertEquals(await data.inspect(), before);
       assert(!await pathExists(join(data.staging, "global/pg_control")));
     }
-    await untilInstance(
+    await waitUntil(
       "the source has released all backups",
       async () => await countBackupSessionsAndSlots(source) === 0,
     );
@@ -265,7 +267,7 @@ function planOf(layout: Record<string, unknown>, range: readonly unknown[]): Uin
 }
 
 Deno.test("clone() rejects paths outside the data directory, and invalid offsets", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     const { instance: { rejoin } } = await kit.make("b");
     /** Clones over a link that replaces the data of every frame with this plan. */
@@ -291,7 +293,7 @@ Deno.test("clone() rejects paths outside the data directory, and invalid offsets
   }));
 
 Deno.test("clone() refuses frames of another cluster or version, and frames that do not match the plan", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     const { instance: { data, rejoin } } = await kit.make("b");
     const systemId = (await source.instance.data.control())?.systemId ?? null;

@@ -10,7 +10,7 @@ import {
   LIMIT_MS,
   STANDALONE,
   type TestInstance,
-  withKit,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { findBinaries } from "../../pg/instance/host/binaries.ts";
 import { InstanceError, type InstanceErrorCode } from "../../pg/instance/host/errors.ts";
@@ -44,19 +44,19 @@ async function createBinDir(kit: InstanceKit, scripts: Record<string, string>): 
 const printsVersion = (version: string): string => `echo "postgres (PostgreSQL) ${version}"`;
 
 Deno.test("findBinaries() rejects an unsupported version", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const dir = await createBinDir(kit, { postgres: printsVersion("13.9"), initdb: printsVersion("13.9") });
     await assertFailsWith("bad_version", /13\.9.*14 to 19\. Install/, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() rejects programs of different versions", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const dir = await createBinDir(kit, { postgres: printsVersion("16.9"), initdb: printsVersion("16.8") });
     await assertFailsWith("bad_version", /16\.9.*16\.8\. Install both/, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() ignores dangling links and other versions", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const dir = await createBinDir(kit, { postgres: printsVersion("16.9"), initdb: printsVersion("16.9") });
 
     assertEquals((await findBinaries(dir, 16)).version, "16.9");
@@ -73,7 +73,7 @@ Deno.test("findBinaries() refuses a directory without PostgreSQL", () =>
   assertFailsWith("no_binaries", /"\/etc"\. Install.*bin_dir/, () => findBinaries("/etc")));
 
 Deno.test("initialize() and start() refuse a directory with unrelated files", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.make("a");
     await Deno.mkdir(dataDir);
     await assertFailsWith("unreadable_data", /is empty: initialize or clone/, () => instance.start());
@@ -86,7 +86,7 @@ Deno.test("initialize() and start() refuse a directory with unrelated files", ()
   }));
 
 Deno.test("inspect() explains why a data directory is unusable", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     const unusableReason = async (): Promise<string> => {
       const state = await instance.data.inspect();
@@ -116,7 +116,7 @@ Deno.test("inspect() explains why a data directory is unusable", () =>
   }));
 
 Deno.test("start() reports a port in use, and leaves nothing running", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, port } = await kit.initialized("a");
     const listener = Deno.listen({ hostname: "127.0.0.1", port });
     kit.defer(() => listener.close());
@@ -127,13 +127,13 @@ Deno.test("start() reports a port in use, and leaves nothing running", () =>
   }));
 
 Deno.test("start() reports PostgreSQL's error for an invalid parameter value", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.initialized("a", { parameters: new Map([["shared_buffers", "much"]]) });
     await assertFailsWith("start_failed", /server\.log" ends with: .*shared_buffers/, () => instance.start());
   }));
 
 Deno.test("start() ignores an unknown parameter, and warns only once", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, log } = await kit.initialized("a", {
       parameters: new Map([["max_conections", "5"], ["work_mem", "5MB"]]),
     });
@@ -154,13 +154,13 @@ Deno.test("start() ignores an unknown parameter, and warns only once", () =>
   }));
 
 Deno.test("start() refuses to start twice", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     await assertFailsWith("already_running", /as process \d+: stop that server first/, () => instance.start());
   }));
 
 Deno.test("reload() reports a pg_hba.conf rule whose included file is missing", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a", {
       hbaRules: [{ name: "mine", rule: "host @bases all all trust" }],
     });
@@ -180,7 +180,7 @@ Deno.test("reload() reports a pg_hba.conf rule whose included file is missing", 
   }));
 
 Deno.test("initialize() reports a full disk, and leaves no data directory", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const dir = await createBinDir(kit, { initdb: 'echo "could not write: No space left on device" >&2; exit 1' });
     const binaries = { ...await findBinaries(null), dir };
     const { instance } = await kit.make("a", { binaries });
@@ -195,7 +195,7 @@ Deno.test("initialize() reports a full disk, and leaves no data directory", () =
   }));
 
 Deno.test("initialize() reports a failure to create the replication role, without its password", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.make("a", { replicationUser: "pg_mine" });
 
     // PostgreSQL reserves role names that begin with pg_.
@@ -204,7 +204,7 @@ Deno.test("initialize() reports a failure to create the replication role, withou
   }));
 
 Deno.test("clone() fails at once if the disk is too small, and keeps the old data", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     const { instance } = await kit.initialized("b");
     // A sparse file, larger than the disk.
@@ -216,7 +216,7 @@ Deno.test("clone() fails at once if the disk is too small, and keeps the old dat
   }));
 
 Deno.test("clone() refuses a running server, a source of another cluster and an aborted signal", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.make("b");
     const options = cloneFrom(a);
@@ -243,7 +243,7 @@ Deno.test("clone() refuses a running server, a source of another cluster and an 
   }));
 
 Deno.test("a data directory is refused if its parent is read-only, and is unusable while it is unreadable", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const parent = `${kit.root}/shut`;
     await Deno.mkdir(parent, { mode: 0o500 });
     const createInstance = (): Promise<TestInstance> => kit.make("a", { dataDir: `${parent}/a` });
@@ -261,7 +261,7 @@ Deno.test("a data directory is refused if its parent is read-only, and is unusab
   }));
 
 Deno.test("a socket directory in /tmp that another user has created is not used", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     // This path is too long for a socket, so pgraft uses a directory in /tmp that is named after its hash.
     const runDir = `${kit.root}/${"long/".repeat(20)}run`;
     await Deno.mkdir(runDir, { recursive: true });
@@ -287,7 +287,7 @@ Deno.test("a socket directory in /tmp that another user has created is not used"
   }));
 
 Deno.test("a run directory whose path is too long for a socket gets a socket directory in /tmp", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const runDir = `${kit.root}/${"long/".repeat(20)}run`;
     await Deno.mkdir(`${kit.root}/${"long/".repeat(20)}`, { recursive: true });
     const { instance } = await kit.primary("a", { runDir });

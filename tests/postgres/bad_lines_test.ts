@@ -6,7 +6,7 @@
  */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { LIMIT_MS, readRows, STANDALONE, type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, readRows, STANDALONE, type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
@@ -29,7 +29,7 @@ function warnings({ log }: TestInstance): string[] {
 }
 
 Deno.test("a standby is detached from its upstream despite invalid lines in its configuration files (R12)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
     const path = join(standby.dataDir, "postgresql.conf");
@@ -57,7 +57,7 @@ Deno.test("a standby is detached from its upstream despite invalid lines in its 
   }));
 
 Deno.test("an invalid included file that PostgreSQL's user cannot write is reported and left unchanged", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const directory = join(kit.root, "others");
     const path = join(directory, "others.conf");
@@ -74,7 +74,7 @@ Deno.test("an invalid included file that PostgreSQL's user cannot write is repor
   }));
 
 Deno.test("a server starts despite invalid lines in postgresql.conf", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await primary.instance.query("create table public.t (id int)");
     await primary.instance.stop("fast");
@@ -88,7 +88,7 @@ Deno.test("a server starts despite invalid lines in postgresql.conf", () =>
   }));
 
 Deno.test("a forged syntax error in the server log changes no file", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const path = join(kit.root, "others.conf");
     const forgedLogLine = `LOG:  syntax error in file "${path}" line 1`;
     await Deno.writeTextFile(path, "work_mem = '4MB'\n", { mode: 0o666 });

@@ -7,8 +7,8 @@ import {
   PASSWORD,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { NO_CONTENT } from "../../pg/instance/initial_content.ts";
@@ -32,7 +32,7 @@ async function queryAs(
 }
 
 Deno.test("a new database has the requested user, database and SQL before any client connects", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.make("a", {
       hbaRules: [{ name: "all", rule: "host all all 127.0.0.1/32 scram-sha-256" }],
       parameters: new Map([["archive_mode", "on"], ["archive_command", `touch ${kit.root}/archived; true`], [
@@ -83,7 +83,7 @@ Deno.test("a new database has the requested user, database and SQL before any cl
 Deno.test(
   "a failed setup script leaves nothing behind, names its error, and can be retried",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const server = await kit.make("a");
       const content = { ...NO_CONTENT, user: { name: "app", password: USER_PASSWORD } };
       const processTitles: string[] = [];
@@ -130,13 +130,13 @@ Deno.test(
 Deno.test(
   "initialize() stops a server that a killed node left in the staging directory",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const server = await kit.make("a");
       const slowBootstrap = server.instance.bootstrap.initialize({
         firstContent: { ...NO_CONTENT, sql: { path: "/slow.sql", text: "select pg_sleep(3600)" } },
       }).catch(() => {});
       const staging = `${server.dataDir}.pgraft-new`;
-      await untilInstance("the SQL runs", () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")));
+      await waitUntil("the SQL runs", () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")));
       const leftoverPids = pidsIn(staging);
       assert(leftoverPids.length > 0);
       kit.defer(() => slowBootstrap);

@@ -48,8 +48,8 @@ import {
   rewriting,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { runTool, tryTool } from "../kits/programs.ts";
 
@@ -126,7 +126,7 @@ async function pageLsnsOf({ dataDir }: TestInstance): Promise<Map<string, string
 async function assertSamePageLsns(standby: TestInstance, primary: TestInstance): Promise<void> {
   // The primary waits until the standby has received its shutdown checkpoint.
   await primary.instance.stop("fast");
-  await untilInstance("the standby has replayed all WAL", async () => {
+  await waitUntil("the standby has replayed all WAL", async () => {
     const replayed = "select where pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
     return (await standby.instance.query(replayed)).length > 0;
   });
@@ -149,7 +149,7 @@ async function assertValidStandby(target: TestInstance, primary: TestInstance): 
   if (hasTools) await run(primary, "create extension if not exists amcheck");
   await target.instance.files.render(following(primary, "b"));
   await target.instance.start();
-  await untilInstance("the clone has caught up", () => hasReplayedAll(target, primary));
+  await waitUntil("the clone has caught up", () => hasReplayedAll(target, primary));
   assertEquals(await target.instance.query(ALL_ROWS, [], LIMIT), await primary.instance.query(ALL_ROWS, [], LIMIT));
 
   const login = ["-h", target.instance.data.socketDir, "-p", String(target.port), "-U", "postgres"];
@@ -205,7 +205,7 @@ const CORRUPTIONS: Readonly<Record<string, Corruption>> = {
 
 for (const isInPlace of [false, true]) {
   Deno.test(`a clone ${isInPlace ? "over" : "beside"} a directory with wrong content equals its source`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const source = await sourceWithOrders(kit);
       const target = await kit.make("b", QUIET);
       const { data } = target.instance;
@@ -228,7 +228,7 @@ for (const isInPlace of [false, true]) {
 }
 
 Deno.test("a clone in place never writes through a link, and replaces entries of the wrong type", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b");
     const { data } = target.instance;
@@ -265,7 +265,7 @@ const LEFTOVERS: Readonly<Record<string, string>> = {
 
 for (const [description, script] of Object.entries(LEFTOVERS)) {
   Deno.test(`a clone in place succeeds in a directory with ${description}`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const source = await kit.primary("a", QUIET);
       const target = await kit.make("b", QUIET);
       kit.defer(() => tryTool(["chmod", "-R", "u+rwx", kit.root]));
@@ -283,7 +283,7 @@ for (const [description, script] of Object.entries(LEFTOVERS)) {
 }
 
 Deno.test("replaced data is deleted although it has an empty lost+found that is not readable", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a", QUIET);
     const target = await kit.make("b", QUIET);
     kit.defer(() => tryTool(["chmod", "-R", "u+rwx", kit.root]));
@@ -297,7 +297,7 @@ Deno.test("replaced data is deleted although it has an empty lost+found that is 
   }));
 
 Deno.test("replaced data with undeletable files is reduced to those, and does not fail later clones", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a", QUIET);
     const target = await kit.make("b", QUIET);
     kit.defer(() => tryTool(["chmod", "-R", "u+rwx", kit.root]));
@@ -314,7 +314,7 @@ Deno.test("replaced data with undeletable files is reduced to those, and does no
   }));
 
 Deno.test("a clone receives only the blocks that differ, and a resumed one only the missing blocks", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b");
     const interruption = new AbortController();
@@ -377,7 +377,7 @@ async function measureClone(
 }
 
 Deno.test("a source compresses with zstd only if the receiver offers it", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await sourceWithOrders(kit);
     const [current, older] = [await kit.make("b", QUIET), await kit.make("c", QUIET)];
 
@@ -400,7 +400,7 @@ const INVALID_DATA: Readonly<Record<string, (data: Uint8Array<ArrayBuffer>) => U
 
 for (const [description, invalidate] of Object.entries(INVALID_DATA)) {
   Deno.test(`compressed blocks or WAL that are ${description} fail the attempt, and the error names the file`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const source = await sourceWithOrders(kit);
       const table = await fileOf(source, "orders");
       const target = await kit.make("b", QUIET);
@@ -445,7 +445,7 @@ const CHANGES = [
 
 for (const isSpread of [false, true]) {
   Deno.test(`a clone is consistent if tables change ${isSpread ? "while" : "before"} their files are read`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const source = await sourceWithOrders(kit);
       await Deno.mkdir(join(kit.root, "space"));
       await run(source, `create tablespace space location '${join(kit.root, "space")}'`);
@@ -476,7 +476,7 @@ for (const isSpread of [false, true]) {
 }
 
 Deno.test("a corrupt page fails a clone even if the receiver has the same page, and another source repairs it", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await sourceWithOrders(kit);
     const damaged = await kit.standby("s", primary, QUIET);
     const target = await kit.make("b", QUIET);
@@ -494,7 +494,7 @@ Deno.test("a corrupt page fails a clone even if the receiver has the same page, 
 Deno.test("pg_basebackup is used only for a first clone, and a later clone reuses the files of a failed one", {
   ignore: !PROGRAMS.hasBaseBackup,
 }, () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b", QUIET);
     const { data, rejoin } = target.instance;
@@ -522,7 +522,7 @@ Deno.test("pg_basebackup is used only for a first clone, and a later clone reuse
 Deno.test("pg_basebackup uses server-side compression on PostgreSQL 15 and later", {
   ignore: !PROGRAMS.hasBaseBackup || PROGRAMS.major < 15,
 }, () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a", { parameters: new Map([["log_replication_commands", "on"]]) });
     const target = await kit.make("b");
 

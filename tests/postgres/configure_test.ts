@@ -1,9 +1,9 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { PROGRAMS, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { PROGRAMS, withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 Deno.test("checking a parameter never puts its value on a command line, which all users can read", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const dir = join(kit.root, "bin");
     const argumentLog = join(kit.root, "said");
     await Deno.mkdir(dir);

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { untilInstance } from "../kits/pg/instance/instance_kit.ts";
+import { waitUntil } from "../kits/pg/instance/instance_kit.ts";
 import { holdsWithin } from "../../pg/instance/host/polling.ts";
 import { KILL_TIMEOUT_MS, ProcessTracker } from "../../pg/instance/host/processes.ts";
 
@@ -46,11 +46,11 @@ Deno.test("ProcessTracker finds and kills the processes in a data directory, inc
     await using second = sleepIn(root);
     // kill() returns whether any process remains. That is a race here, so it is ignored.
     tracker.kill();
-    await untilInstance("both processes have exited", () => first.hasEnded() && second.hasEnded());
+    await waitUntil("both processes have exited", () => first.hasEnded() && second.hasEnded());
 
     await using third = sleepIn(root);
-    await untilInstance("no process is left", () => !tracker.kill());
-    await untilInstance("the third process has exited", third.hasEnded);
+    await waitUntil("no process is left", () => !tracker.kill());
+    await waitUntil("the third process has exited", third.hasEnded);
     assertEquals(tracker.isAnyRunning(), false);
   } finally {
     await Deno.remove(root, { recursive: true });

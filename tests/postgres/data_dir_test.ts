@@ -1,7 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
 import { listNames, logDestructionTo } from "../../base/mod.ts";
-import { withKit } from "../kits/pg/instance/instance_kit.ts";
+import { withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 const REASON = { kind: "scratch" } as const;
 
@@ -16,7 +16,7 @@ function crashAfterWal(): Disposable {
 }
 
 Deno.test("setAside() keeps the complete data directory after an interrupted removal of an older one (R29)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { data } = (await kit.make("a")).instance;
     const old = `${data.path}.pgraft-old`;
     for (const path of [data.path, old]) await Deno.mkdir(join(path, "pg_wal"), { recursive: true });

@@ -6,7 +6,7 @@
  */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { parseLsn, present } from "../../base/mod.ts";
-import { PROGRAMS, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { PROGRAMS, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import { readControl } from "../../pg/instance/host/control_file.ts";
 import { findDamagedDatabase } from "../../pg/instance/wal/database_copies.ts";
 
@@ -25,7 +25,7 @@ const CASES: readonly (readonly [database: string, sql: string, damage: RegExp |
 ];
 
 Deno.test("findDamagedDatabase() detects a template that was changed or dropped after its files were copied", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.primary("a");
     const run = async (database: string, sql: string): Promise<{ lsn: string }[]> => {
       const session = await instance.open({ database, timeoutMs: TIMEOUT_MS });

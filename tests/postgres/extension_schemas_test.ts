@@ -7,7 +7,7 @@
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { changeCatalog } from "../../server/catalog/changes.ts";
 import { inDatabase } from "../../server/catalog/queries.ts";
-import { type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import { createHostileDatabase, HOSTILE, runAsOwner, takeSprungTraps } from "../kits/postgres/hostile_database.ts";
 import { needing } from "../kits/programs.ts";
 
@@ -29,7 +29,7 @@ function addExtension(instance: Parameters<typeof changeCatalog>[0], name: strin
 function testWithPostgis(behavior: string, test: (primary: TestInstance) => Promise<void>): void {
   const { name, ignore } = needing(behavior, "psql");
   Deno.test(name, { ignore }, (t) =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const primary = await kit.primary("a");
       const offered = await inDatabase(
         primary.instance,

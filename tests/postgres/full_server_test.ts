@@ -1,13 +1,13 @@
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { InstanceError, TOO_MANY_CONNECTIONS } from "../../pg/instance/mod.ts";
-import { LIMIT_MS, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 /** PostgreSQL's default. */
 const MAX_CONNECTIONS = 100;
 
 // A timeout would count as a hung primary, and could start a failover (R9).
 Deno.test("a login to a full server fails with the server's error, not with a timeout", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("full");
     await using sessions = new AsyncDisposableStack();
 

@@ -11,8 +11,8 @@ import {
   LIMIT_MS,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { GUARD_TAKEOVER_FILE } from "../../pg/instance/server/guard.ts";
 import type { Postmaster } from "../../pg/instance/server/postmaster.ts";
@@ -82,19 +82,19 @@ async function kill(agent: Deno.ChildProcess): Promise<void> {
 }
 
 Deno.test("the guard stops PostgreSQL when the agent was killed (R8)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await startServer(kit);
     const agent = await startAgent(kit, server);
     assertEquals(countGuards(server), 1);
 
     await kill(agent);
 
-    await untilInstance("PostgreSQL is stopped", () => !server.instance.processes.isOccupied());
-    await untilInstance("the guard has exited", () => countGuards(server) === 0);
+    await waitUntil("PostgreSQL is stopped", () => !server.instance.processes.isOccupied());
+    await waitUntil("the guard has exited", () => countGuards(server) === 0);
   }));
 
 Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await startServer(kit);
     const agent = await startAgent(kit, server);
     const postmaster = await server.instance.processes.postmaster();
@@ -103,12 +103,12 @@ Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
 
     await kill(agent);
 
-    await untilInstance("PostgreSQL is stopped", () => !server.instance.processes.isOccupied());
-    await untilInstance("the guard has exited", () => countGuards(server) === 0);
+    await waitUntil("PostgreSQL is stopped", () => !server.instance.processes.isOccupied());
+    await waitUntil("the guard has exited", () => countGuards(server) === 0);
   }));
 
 Deno.test("a guard that another has replaced leaves PostgreSQL running (R8)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await startServer(kit);
     const agent = await startAgent(kit, server);
     const guard = await server.instance.processes.startGuard({
@@ -118,7 +118,7 @@ Deno.test("a guard that another has replaced leaves PostgreSQL running (R8)", ()
     assertEquals(countGuards(server), 2);
 
     await kill(agent);
-    await untilInstance("the former guard has exited", () => countGuards(server) === 1);
+    await waitUntil("the former guard has exited", () => countGuards(server) === 1);
     assert(await server.instance.processes.postmaster() !== null);
 
     await guard.release();
@@ -127,7 +127,7 @@ Deno.test("a guard that another has replaced leaves PostgreSQL running (R8)", ()
   }));
 
 Deno.test("a guard whose token can't be written exits and leaves PostgreSQL running (R8)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await startServer(kit);
     const { processes, data } = server.instance;
     // A directory at the token's path makes the write fail.
@@ -135,12 +135,12 @@ Deno.test("a guard whose token can't be written exits and leaves PostgreSQL runn
     const postmaster = await postmasterOf(server);
 
     await assertRejects(() => processes.startGuard({ graceMs: GRACE_MS, postmaster }));
-    await untilInstance("the guard has exited", () => countGuards(server) === 0 || !processes.isOccupied());
+    await waitUntil("the guard has exited", () => countGuards(server) === 0 || !processes.isOccupied());
     assert(processes.isOccupied(), "PostgreSQL was stopped");
   }));
 
 Deno.test("the guard does not stop a later server in the same data directory (R8)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await startServer(kit);
     const agent = await startAgent(kit, server);
     const tokenFile = `${server.instance.data.runDir}/${GUARD_TAKEOVER_FILE}`;
@@ -153,12 +153,12 @@ Deno.test("the guard does not stop a later server in the same data directory (R8
 
     await kill(agent);
 
-    await untilInstance("the guard has exited", () => countGuards(server) === 0);
+    await waitUntil("the guard has exited", () => countGuards(server) === 0);
     assert(server.instance.processes.isOccupied(), "PostgreSQL was stopped");
   }));
 
 Deno.test("the guard kills the children of its dead postmaster, and no other program (R8)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await startServer(kit);
     const agent = await startAgent(kit, server);
     await using shell = await runInDataDir(kit, server, "bash");
@@ -168,13 +168,13 @@ Deno.test("the guard kills the children of its dead postmaster, and no other pro
 
     await kill(agent);
 
-    await untilInstance("the guard has exited", () => countGuards(server) === 0);
+    await waitUntil("the guard has exited", () => countGuards(server) === 0);
     // A process that has exited has no working directory.
     assertEquals([cwdOf(orphan.pid), cwdOf(shell.pid)], [null, server.dataDir]);
   }));
 
 Deno.test("other programs in the data directory survive a stop and do not block a start (R23)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await startServer(kit);
     await using shell = await runInDataDir(kit, server, "bash");
     await using client = await runInDataDir(kit, server, "psql");
@@ -188,7 +188,7 @@ Deno.test("other programs in the data directory survive a stop and do not block 
   }));
 
 Deno.test("a stop kills postgres and pg_rewind even if their binaries were replaced (R23)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.initialized("a");
     for (const name of ["postgres", "pg_rewind"]) {
       await using orphan = await runInDataDir(kit, server, name);

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { type InstanceKit, PROGRAMS, STANDALONE, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { type InstanceKit, PROGRAMS, STANDALONE, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { checkPostgresConfig } from "../../pg/instance/config/node_config_check.ts";
 import { rulesToOpen, type UserRules } from "../../pg/instance/config/user_rules.ts";
@@ -29,7 +29,7 @@ interface RulesFault {
 }
 
 Deno.test("an invalid rule set is not applied, and the last valid one stays in effect across restarts", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     await kit.initialized("a");
 
     // With no earlier valid set, no client can log in.
@@ -72,7 +72,7 @@ Deno.test("withoutPasswords() redacts the parts of a pg_hba.conf error that may 
 });
 
 Deno.test("initialize() creates no database if its rules would lock out every client", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.make("a", { hbaRules: [GOOD, BAD] });
     await assertRejects(
       () => instance.bootstrap.initialize(),
@@ -83,7 +83,7 @@ Deno.test("initialize() creates no database if its rules would lock out every cl
   }));
 
 Deno.test("checkPostgresConfig() names each invalid parameter and rule, without needing a data directory", () =>
-  withKit(async ({ root }) => {
+  withInstances(async ({ root }) => {
     const malformed = ["host all all", "host all all all scram"];
     const faults = await checkPostgresConfig(PROGRAMS, {
       dataDir: `${root}/none`,
@@ -108,7 +108,7 @@ Deno.test("checkPostgresConfig() names each invalid parameter and rule, without 
   }));
 
 Deno.test("a user name map is written to pg_ident.conf, unless PostgreSQL would reject it", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { dataDir } = await kit.initialized("a");
     /** Returns the validation's error, or else the text of the ident file. */
     const applyMap = async (rule: string): Promise<string> => {

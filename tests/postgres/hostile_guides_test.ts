@@ -10,7 +10,13 @@ import { join } from "node:path";
 import { quoteShellWord } from "../../base/mod.ts";
 import { plainSql } from "../../pg/sql/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
-import { type InstanceKit, LIMIT_MS, PROGRAMS, type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import {
+  type InstanceKit,
+  LIMIT_MS,
+  PROGRAMS,
+  type TestInstance,
+  withInstances,
+} from "../kits/pg/instance/instance_kit.ts";
 import { createHostileDatabase, HOSTILE, runAsOwner, takeSprungTraps } from "../kits/postgres/hostile_database.ts";
 import { findProgram, needing, runTool } from "../kits/programs.ts";
 
@@ -49,7 +55,7 @@ async function createFixture(kit: InstanceKit): Promise<Fixture> {
 
 function testGuide(behavior: string, test: (fixture: Fixture) => Promise<void>): void {
   const { name, ignore } = needing(behavior, "psql");
-  Deno.test(name, { ignore }, () => withKit(async (kit) => await test(await createFixture(kit))));
+  Deno.test(name, { ignore }, () => withInstances(async (kit) => await test(await createFixture(kit))));
 }
 
 function setUpPgBouncer({ shell }: Fixture): Promise<string> {

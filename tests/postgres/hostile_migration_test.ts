@@ -13,8 +13,8 @@ import {
   PROGRAMS,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { createHostileDatabase, HOSTILE, runAsOwner, takeSprungTraps } from "../kits/postgres/hostile_database.ts";
 import { needing, runTool } from "../kits/programs.ts";
@@ -62,7 +62,7 @@ async function createFixture(kit: InstanceKit): Promise<Fixture> {
     })
   }`;
   const shell = (script: string) => runTool(["bash", "-c", `${prelude}\n${script}`]);
-  await untilInstance("both servers accept clients", async () => {
+  await waitUntil("both servers accept clients", async () => {
     return await shell(`old -c 'select' && psql -X "$TARGET user=postgres" -c select && echo open || true`)
       .then((output) => output.endsWith("open"));
   });
@@ -71,7 +71,7 @@ async function createFixture(kit: InstanceKit): Promise<Fixture> {
 
 function testMigration(behavior: string, test: (fixture: Fixture) => Promise<void>): void {
   const { name, ignore } = needing(behavior, "psql");
-  Deno.test(name, { ignore }, () => withKit(async (kit) => await test(await createFixture(kit))));
+  Deno.test(name, { ignore }, () => withInstances(async (kit) => await test(await createFixture(kit))));
 }
 
 /** Creates the role and the database as usual, and loads the schema as the owner. */

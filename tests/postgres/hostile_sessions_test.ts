@@ -26,7 +26,7 @@ import { DatabaseSearch } from "../../server/router/search/database_search.ts";
 import { installExtension } from "../../server/sql/extension.ts";
 import { loadHotSet } from "../../server/warming/loader.ts";
 import { scanHotSet } from "../../server/warming/scan.ts";
-import { LIMIT_MS, PROGRAMS, type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, PROGRAMS, type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import { createHostileDatabase, HOSTILE, obstructLogins, takeSprungTraps } from "../kits/postgres/hostile_database.ts";
 import { needing } from "../kits/programs.ts";
 
@@ -164,7 +164,7 @@ const JOBS: Readonly<Record<string, Job>> = {
 const { name, ignore } = needing("pgraft's sessions in a hostile database run none of its owner's code", "psql");
 
 Deno.test(name, { ignore }, (t) =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
     await obstructLogins(primary);

@@ -19,8 +19,8 @@ import {
   readRows,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
@@ -28,7 +28,7 @@ import { InstanceError } from "../../pg/instance/host/errors.ts";
 const LIMIT = { timeoutMs: LIMIT_MS };
 
 Deno.test("initialize() creates a data directory that starts as a standby (R25)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.make("a");
     assertEquals(await instance.data.inspect(), { kind: "empty" });
 
@@ -52,7 +52,7 @@ Deno.test("initialize() creates a data directory that starts as a standby (R25)"
   }));
 
 Deno.test("promote() chooses the timeline after the fillers, and keeps standby.signal (R17, R25)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     await instance.files.render(STANDALONE);
     await instance.start();
@@ -68,18 +68,18 @@ Deno.test("promote() chooses the timeline after the fillers, and keeps standby.s
   }));
 
 Deno.test("promote() replays all received WAL even if replay was paused (T37)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     await b.instance.query("select pg_wal_replay_pause()");
-    await untilInstance("replay is paused", async () => {
+    await waitUntil("replay is paused", async () => {
       const status = await b.instance.status.observe(LIMIT);
       return status.replayPaused;
     });
 
     await writeRow(a, 1);
     const { flushLsn } = await a.instance.status.observe(LIMIT);
-    await untilInstance("b has flushed the row", async () => {
+    await waitUntil("b has flushed the row", async () => {
       const status = await b.instance.status.observe(LIMIT);
       return (status.receiveLsn ?? 0) >= (flushLsn ?? Infinity);
     });
@@ -90,7 +90,7 @@ Deno.test("promote() replays all received WAL even if replay was paused (T37)", 
   }));
 
 Deno.test("a standby that followed a promotion past fillers recovers on that timeline after a crash (R14, R17)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     const c = await kit.standby("c", a);
@@ -103,7 +103,7 @@ Deno.test("a standby that followed a promotion past fillers recovers on that tim
     await c.instance.files.render(following(b, "c"));
     await c.instance.reload();
     await writeRow(b, 1);
-    await untilInstance("c has the row", () => hasReplayedAll(c, b));
+    await waitUntil("c has the row", () => hasReplayedAll(c, b));
     const before = (await c.instance.status.observe(LIMIT)).replayLsn ?? Infinity;
 
     // Crash c, and start it without an upstream.
@@ -138,7 +138,7 @@ function checkNewHistories(walDir: string, seen: Set<string>, uid: number): void
 }
 
 Deno.test("createFillerHistory() writes each history file atomically, since a server may read it at any time (R17)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     const walDir = join(dataDir, "pg_wal");
     const uid = Deno.uid() ?? -1;
@@ -169,12 +169,12 @@ Deno.test("createFillerHistory() writes each history file atomically, since a se
   }));
 
 Deno.test("clone() creates a streaming standby", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     await writeRow(a, 1);
 
     const b = await kit.standby("b", a);
-    await untilInstance("b has the row", () => hasReplayedAll(b, a));
+    await waitUntil("b has the row", () => hasReplayedAll(b, a));
     assertEquals(await readRows(b), [1]);
 
     const status = await a.instance.status.observe(LIMIT);
@@ -184,20 +184,20 @@ Deno.test("clone() creates a streaming standby", () =>
   }));
 
 Deno.test("a standby without an upstream stops its walreceiver and waits (R12, R13)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
 
     await b.instance.files.render(STANDALONE);
     await b.instance.reload();
-    await untilInstance("the walreceiver has exited", async () => {
+    await waitUntil("the walreceiver has exited", async () => {
       const status = await b.instance.status.observe(LIMIT);
       return status.receiver === null && status.startupWaits;
     });
 
     await b.instance.files.render(following(a, "b"));
     await b.instance.reload();
-    await untilInstance("b streams again", () => isStreaming(b));
+    await waitUntil("b streams again", () => isStreaming(b));
   }));
 
 function clientOf(server: TestInstance): postgres.Sql {
@@ -233,7 +233,7 @@ async function canLogIn(server: TestInstance): Promise<boolean> {
 }
 
 Deno.test("an instance that rejects clients still accepts replication (R22)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", TRUST_APP);
     await a.instance.query("create role app login");
     assertEquals(await canLogIn(a), false);
@@ -249,7 +249,7 @@ Deno.test("an instance that rejects clients still accepts replication (R22)", ()
   }));
 
 Deno.test("endSessions() terminates clients, but not walsenders or the agent's sessions (R22)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", TRUST_APP);
     await a.instance.query("create role app login");
     await a.instance.files.render(ACCEPTING_CLIENTS);
@@ -260,7 +260,7 @@ Deno.test("endSessions() terminates clients, but not walsenders or the agent's s
     kit.defer(() => sql.end({ timeout: 1 }));
     await sql`select 1`;
     const busy = sql`select pg_sleep(1000)`.catch((error) => error.code);
-    await untilInstance("the client is seen", async () => (await a.instance.status.observe(LIMIT)).sessions === 1);
+    await waitUntil("the client is seen", async () => (await a.instance.status.observe(LIMIT)).sessions === 1);
 
     await a.instance.files.render(STANDALONE);
     await a.instance.reload();
@@ -273,13 +273,13 @@ Deno.test("endSessions() terminates clients, but not walsenders or the agent's s
   }));
 
 Deno.test("endSessions() terminates a client that has not authenticated yet (R22)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", TRUST_APP);
     await a.instance.files.render(ACCEPTING_CLIENTS);
     await a.instance.reload();
     const connection = await Deno.connect({ hostname: "127.0.0.1", port: a.port });
     kit.defer(() => connection.close());
-    await untilInstance("the server has a process for it", async () => await countUnauthenticated(a) === 1);
+    await waitUntil("the server has a process for it", async () => await countUnauthenticated(a) === 1);
 
     await a.instance.files.render(STANDALONE);
     await a.instance.reload();
@@ -294,7 +294,7 @@ async function countUnauthenticated({ instance, dataDir }: TestInstance): Promis
 }
 
 Deno.test("barrier() waits for a synchronous standby, and isCommitWaiting() detects a blocked commit (R20, T8)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     assertEquals(await a.instance.isCommitWaiting(LIMIT), false);
@@ -302,12 +302,12 @@ Deno.test("barrier() waits for a synchronous standby, and isCommitWaiting() dete
     // Require a standby that does not exist.
     await a.instance.files.render({ ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY });
     await a.instance.reload();
-    await untilInstance("a commit waits", () => a.instance.isCommitWaiting(LIMIT));
+    await waitUntil("a commit waits", () => a.instance.isCommitWaiting(LIMIT));
     // The probe does not wait for standbys (R9).
     assertEquals((await a.instance.status.probe(LIMIT)).kind, "ok");
     const timeout = await assertRejects(() => a.instance.barrier({ timeoutMs: 200 }), InstanceError);
     assertEquals(timeout.code, "timeout");
-    await untilInstance(
+    await waitUntil(
       "no commit waits any more",
       async () => (await a.instance.status.observe(LIMIT)).syncWaiters === 0,
     );
@@ -331,7 +331,7 @@ async function busyBackend(kit: InstanceKit, server: TestInstance): Promise<numb
   const rows = await sql<{ pid: number }[]>`select pg_backend_pid() as pid`;
   const endless = "do $$ begin loop perform 1; end loop; end $$";
   sql.unsafe(endless).catch(() => {});
-  await untilInstance("the backend is busy", async () => {
+  await waitUntil("the backend is busy", async () => {
     const result = await server.instance.query("select from pg_stat_activity where query = $1 and state = 'active'", [
       endless,
     ]);
@@ -341,7 +341,7 @@ async function busyBackend(kit: InstanceKit, server: TestInstance): Promise<numb
 }
 
 Deno.test("a restarted agent takes over the running postmaster", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     const before = await a.instance.processes.postmaster();
 
@@ -358,7 +358,7 @@ Deno.test("a restarted agent takes over the running postmaster", () =>
   }));
 
 Deno.test("ensureCheckpoint() forces a checkpoint after a promotion, and only then (T17)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     const { instance } = await kit.standby("b", a);
     await instance.promote(LIMIT);
@@ -376,14 +376,14 @@ Deno.test("ensureCheckpoint() forces a checkpoint after a promotion, and only th
   }));
 
 Deno.test("stop() kills a backend that has outlived its postmaster (R23)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", TRUST_APP);
     const backend = await busyBackend(kit, a);
 
     const postmaster = await a.instance.processes.postmaster();
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGKILL");
-    await untilInstance("only the backend is left", () => {
+    await waitUntil("only the backend is left", () => {
       const remaining = pidsIn(a.dataDir);
       return remaining.length === 1 && remaining[0] === backend;
     });
@@ -399,7 +399,7 @@ Deno.test("stop() kills a backend that has outlived its postmaster (R23)", () =>
   }));
 
 Deno.test("probe() reports a frozen postmaster as hung, and stop() kills it (R9, R23)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     assertEquals((await a.instance.status.probe(LIMIT)).kind, "ok");
 
@@ -415,7 +415,7 @@ Deno.test("probe() reports a frozen postmaster as hung, and stop() kills it (R9,
   }));
 
 Deno.test("probe() does not throw if the server is down and postmaster.pid is unreadable (R9)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     const pidFile = `${dataDir}/postmaster.pid`;
     await Deno.mkdir(pidFile);

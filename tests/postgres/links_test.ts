@@ -19,8 +19,8 @@ import {
   readRows,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { runTool } from "../kits/programs.ts";
@@ -55,7 +55,7 @@ function prefixOf(path: string, components: number): string {
 }
 
 Deno.test("a clone has the files and directories that PostgreSQL reaches through links", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     await writeRow(source, 1);
     const table = await tableFile(source);
@@ -78,7 +78,7 @@ Deno.test("a clone has the files and directories that PostgreSQL reaches through
 // A table's path is pg_tblspc/OID/VERSION/DATABASE/FILE.
 for (const [what, components] of [["database", 4], ["table", 5]] as const) {
   Deno.test(`a clone has the linked ${what} of a tablespace`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const source = await kit.primary("a");
       await createTablespace(kit, source);
       await writeRow(source, 1);
@@ -89,7 +89,7 @@ for (const [what, components] of [["database", 4], ["table", 5]] as const) {
 }
 
 Deno.test("a linked pg_control or version directory of a tablespace is a blocker", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     await createTablespace(kit, source);
     const paths = [prefixOf(await tableFile(source), 3), "global/pg_control"];
@@ -100,7 +100,7 @@ Deno.test("a linked pg_control or version directory of a tablespace is a blocker
   }));
 
 Deno.test("a file that cannot be copied is reported in advance, and its path is in the error of a listing and a clone", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const secret = join(kit.root, "secret");
     await Deno.writeTextFile(secret, "secret");
     const source = await kit.primary("a", { secretPaths: [secret] });
@@ -136,7 +136,7 @@ Deno.test("a file that cannot be copied is reported in advance, and its path is 
   }));
 
 Deno.test("a link that PostgreSQL does not use is followed only to a readable file that is not a secret", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { dataDir } = await kit.initialized("a");
     const secrets = join(kit.root, "node");
     await Deno.mkdir(secrets);
@@ -155,7 +155,7 @@ Deno.test("a link that PostgreSQL does not use is followed only to a readable fi
   }));
 
 Deno.test("a directory in pg_wal that is not PostgreSQL's is left out, even if it is unreadable", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { dataDir } = await kit.initialized("a");
     await Deno.mkdir(join(dataDir, "pg_wal/lost+found"), { mode: WRITE_ONLY });
 
@@ -165,7 +165,7 @@ Deno.test("a directory in pg_wal that is not PostgreSQL's is left out, even if i
   }));
 
 Deno.test("a major upgrade accepts linked configuration files, but no linked data", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.initialized("a");
     for (const path of ["postgresql.conf", "pg_wal", "pg_stat_tmp"]) await moveAndLink(kit, server, path);
     await checkLinkedStorage(server.instance);
@@ -182,12 +182,12 @@ for (const side of ["source", "target"] as const) {
     name: `a rewind with a linked database in its ${side} is complete, or changes nothing`,
     ignore: !PROGRAMS.hasRewind,
     fn: () =>
-      withKit(async (kit) => {
+      withInstances(async (kit) => {
         const target = await kit.primary("a");
         await writeRow(target, 1);
         const database = prefixOf(await tableFile(target), 2);
         const source = await kit.standby("b", target);
-        await untilInstance("b has the row", () => hasReplayedAll(source, target));
+        await waitUntil("b has the row", () => hasReplayedAll(source, target));
 
         // Promote the standby, and write a row on it.
         await target.instance.stop("fast");
@@ -219,7 +219,7 @@ for (const side of ["source", "target"] as const) {
 
         await target.instance.files.render(following(source, "a"));
         await target.instance.start();
-        await untilInstance("a has caught up", () => hasReplayedAll(target, source));
+        await waitUntil("a has caught up", () => hasReplayedAll(target, source));
         assertEquals(await readRows(target), [1, 2]);
       }),
   });

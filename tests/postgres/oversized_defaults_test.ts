@@ -13,7 +13,7 @@ import { type InspectQuery, withInspectQuery } from "../../server/postgres/inspe
 import { hasUnreadDefaults, movePresetOf } from "../../server/router/data_path/scripts/database_facts.ts";
 import { DatabaseSearch } from "../../server/router/search/database_search.ts";
 import { type Preset, PRESETS_QUERY } from "../../server/router/search/presets.ts";
-import { LIMIT_MS, PROGRAMS, type TestInstance, untilInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, PROGRAMS, type TestInstance, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import {
   createHostileDatabase,
   HOSTILE,
@@ -33,7 +33,7 @@ async function peakMemoryBytes(query: InspectQuery): Promise<number> {
 
 /** The number of sessions that the hostile database has ever had. */
 async function countSessions({ instance }: TestInstance): Promise<number> {
-  await untilInstance("all sessions have ended", async () => {
+  await waitUntil("all sessions have ended", async () => {
     return (await instance.query("select from pg_stat_activity where datname = $1", [HOSTILE])).length === 0;
   });
   const [row] = await instance.query<{ count: number }>(
@@ -44,7 +44,7 @@ async function countSessions({ instance }: TestInstance): Promise<number> {
 }
 
 Deno.test("oversized defaults are reported without being read, and the other defaults are still checked", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
     await primary.instance.query(`create role other; alter role other set client_min_messages = error;
@@ -68,7 +68,7 @@ Deno.test("oversized defaults are reported without being read, and the other def
   }));
 
 Deno.test("pgraft does not log in to a database with an oversized default until it is reset", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
     const logIn = () => primary.instance.connections.session({ ...LIMIT, database: HOSTILE }, (run) => run("select"));
@@ -84,7 +84,7 @@ Deno.test("pgraft does not log in to a database with an oversized default until 
   }));
 
 Deno.test("an oversized default of a role does not keep pgraft out of any database", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
 
@@ -94,7 +94,7 @@ Deno.test("an oversized default of a role does not keep pgraft out of any databa
   }));
 
 Deno.test("an oversized default of the database postgres does not keep the agent out", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
     await primary.instance.query(`alter database postgres owner to ${HOSTILE}`);
@@ -105,7 +105,7 @@ Deno.test("an oversized default of the database postgres does not keep the agent
   }));
 
 Deno.test("the search for session state encodes role names as a startup packet does", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     await instance.query(`create role "zoë"; alter role "zoë" set pgraft.move_sessions = off;
       create role "andré"; alter role "andré" set app.padding = '${"x".repeat(2_000_000)}'`);
@@ -125,7 +125,7 @@ Deno.test("the search for session state encodes role names as a startup packet d
   }));
 
 Deno.test("the search for session state names an oversized definition instead of reading it", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
     const search = new DatabaseSearch(() => primary.instance, systemClock());
@@ -146,7 +146,7 @@ Deno.test("the search for session state names an oversized definition instead of
   }));
 
 Deno.test("the search for session state accepts a view that joins many wide tables", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     const columns = Array.from({ length: 80 }, (_, index) => `column${index} int`);
     const joins = Array.from({ length: 38 }, (_, index) => `join public.wide as alias${index} on true`);
@@ -159,7 +159,7 @@ Deno.test("the search for session state accepts a view that joins many wide tabl
   }));
 
 Deno.test("an oversized message ends the connection, and large rows do not", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
 
     const rows = await instance.query("select repeat('x', 2000000) from generate_series(1, 3)");
@@ -174,7 +174,7 @@ Deno.test("an oversized message ends the connection, and large rows do not", () 
 const ENDLESS_QUERY = "select set_config('client_connection_check_interval', '0', false), pg_sleep(1000)";
 
 Deno.test("a query that times out in pgraft also ends on the server", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     const dedicated = await instance.open(LIMIT);
     kit.defer(() => dedicated.end());
@@ -186,7 +186,7 @@ Deno.test("a query that times out in pgraft also ends on the server", () =>
       InstanceError,
     );
 
-    await untilInstance("both backends have exited", async () => {
+    await waitUntil("both backends have exited", async () => {
       return (await instance.query("select from pg_stat_activity where query = $1", [ENDLESS_QUERY])).length === 0;
     });
   }));

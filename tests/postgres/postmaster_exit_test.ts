@@ -1,6 +1,6 @@
 import { pidsIn } from "../../base/mod.ts";
 import { assert, assertEquals } from "@std/assert";
-import { type TestInstance, untilInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { type TestInstance, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 async function postmasterOf({ instance }: TestInstance): Promise<number> {
   const postmaster = await instance.processes.postmaster();
@@ -18,7 +18,7 @@ function watchExit(server: TestInstance, pid: number): () => boolean {
 }
 
 Deno.test("waitForExit() detects the postmaster's exit while a backend survives, and killOrphans() kills that (R23)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.primary("a");
     const pid = await postmasterOf(server);
     const hasExited = watchExit(server, pid);
@@ -29,15 +29,15 @@ Deno.test("waitForExit() detects the postmaster's exit while a backend survives,
     Deno.kill(session.pid, "SIGSTOP");
     Deno.kill(pid, "SIGKILL");
 
-    await untilInstance("the exit is detected", hasExited);
+    await waitUntil("the exit is detected", hasExited);
     assert(pidsIn(server.dataDir).includes(session.pid));
 
     await server.instance.processes.killOrphans();
-    await untilInstance("the backend has exited", () => !server.instance.processes.isOccupied());
+    await waitUntil("the backend has exited", () => !server.instance.processes.isOccupied());
   }));
 
 Deno.test("waitForExit() detects a clean stop, and returns false for a process that it cannot watch", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.primary("a");
     const pid = await postmasterOf(server);
     const hasExited = watchExit(server, pid);
@@ -48,7 +48,7 @@ Deno.test("waitForExit() detects a clean stop, and returns false for a process t
     assertEquals(await server.instance.processes.waitForExit(child), false);
 
     await server.instance.stop("fast");
-    await untilInstance("the exit is detected", hasExited);
+    await waitUntil("the exit is detected", hasExited);
 
     assertEquals(await server.instance.processes.waitForExit(pid), false);
   }));

@@ -14,8 +14,8 @@ import {
   readRows,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 
@@ -35,7 +35,7 @@ async function restartAsStandby({ instance }: TestInstance): Promise<void> {
 }
 
 Deno.test("promoteWithoutHotStandby() lowers the limits that standbys must match, and loses no data (T30)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH_LIMITS });
     await writeRow(a, 1);
 
@@ -59,7 +59,7 @@ Deno.test("promoteWithoutHotStandby() lowers the limits that standbys must match
   }));
 
 Deno.test("a standby waits for its primary to lower a limit, then for a restart (T30)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH_LIMITS });
     const b = await kit.standby("b", a, { parameters: HIGH_LIMITS });
     const names = [...HIGH_LIMITS.keys()];
@@ -80,10 +80,10 @@ Deno.test("a standby waits for its primary to lower a limit, then for a restart 
     await restartAsStandby(a);
     await a.instance.promoteWithoutHotStandby({ lowers: true, timeline: 9, ...LIMIT });
     await writeRow(a, 1);
-    await untilInstance("b streams again", () => isStreaming(b));
-    await untilInstance("b has the row", () => hasReplayedAll(b, a));
+    await waitUntil("b streams again", () => isStreaming(b));
+    await waitUntil("b has the row", () => hasReplayedAll(b, a));
     await a.instance.reload();
-    await untilInstance("a has reloaded its configuration", async () => {
+    await waitUntil("a has reloaded its configuration", async () => {
       const [row] = await a.instance.query<{ pending: boolean }>(
         "select pending_restart as pending from pg_settings where name = 'hot_standby'",
       );
@@ -97,11 +97,11 @@ Deno.test("a standby waits for its primary to lower a limit, then for a restart 
     await b.instance.start();
     assertEquals(await settingOf(b, "max_connections"), 100);
     assertEquals(await pendingOf(b), { restart: [], primary: [] });
-    await untilInstance("b streams with the lower limits", () => isStreaming(b));
+    await waitUntil("b streams with the lower limits", () => isStreaming(b));
   }));
 
 Deno.test("after a refused promotion with lower limits, the next start uses the old limits (T30)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH_LIMITS });
     await writeRow(a, 1);
     await a.instance.files.configure(new Map());
@@ -117,7 +117,7 @@ Deno.test("after a refused promotion with lower limits, the next start uses the 
   }));
 
 Deno.test("a limit is not lowered if the data needs it, and nothing is lost (T30)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH_LIMITS });
     await writeRow(a, 1);
     // A prepared transaction cannot be recovered with max_prepared_transactions = 0.

@@ -1,7 +1,7 @@
 import { assertMatch } from "@std/assert";
 import { quoteShellWord } from "../../base/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
-import { hasReplayedAll, type TestInstance, untilInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { hasReplayedAll, type TestInstance, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import { findProgram, needing, runTool } from "../kits/programs.ts";
 
 const ORDER_ROW = /^ 42\n\(1 row\)/m;
@@ -27,18 +27,18 @@ const { name, ignore } = needing(
 );
 
 Deno.test(name, { ignore }, () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
     await query(primary, "create table orders (id int)");
-    await untilInstance("the standby has the table", () => hasReplayedAll(standby, primary));
+    await waitUntil("the standby has the table", () => hasReplayedAll(standby, primary));
 
     await query(standby, "select pg_wal_replay_pause()");
-    await untilInstance("replay is paused", async () =>
+    await waitUntil("replay is paused", async () =>
       await query(standby, "select pg_get_wal_replay_pause_state()") === "paused");
     const reading = runRecipe(primary, standby);
     const countSleepers = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
-    await untilInstance("the reader waits", async () =>
+    await waitUntil("the reader waits", async () =>
       await query(standby, countSleepers) === "1");
 
     await query(standby, "select pg_wal_replay_resume()");

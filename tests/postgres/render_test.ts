@@ -15,8 +15,8 @@ import {
   PROGRAMS,
   ROLES,
   STANDALONE,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { createScramVerifier } from "../../pg/protocol/mod.ts";
 import { NO_CONTENT } from "../../pg/instance/initial_content.ts";
@@ -30,7 +30,7 @@ const LIMIT = { timeoutMs: LIMIT_MS };
 const WITH_SYNC_STANDBY = { ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY };
 
 Deno.test("render() reverts ALTER SYSTEM for the parameters that pgraft owns, and keeps the others (R27)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     await instance.query("alter system set work_mem = '7MB'");
     assertEquals(await instance.files.render(WITH_SYNC_STANDBY), true);
@@ -57,7 +57,7 @@ Deno.test("render() reverts ALTER SYSTEM for the parameters that pgraft owns, an
   }));
 
 Deno.test("ALTER SYSTEM cannot override the parameters on the server's command line (R24, R27)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     for (const name of ["fsync = off", "restart_after_crash = on", "hba_file = '/none'"]) {
       await instance.query(`alter system set ${name}`);
@@ -73,7 +73,7 @@ Deno.test("ALTER SYSTEM cannot override the parameters on the server's command l
   }));
 
 Deno.test("the user's parameters apply, except those that pgraft owns or needs higher", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a", {
       parameters: new Map([
         ["work_mem", "9MB"],
@@ -98,7 +98,7 @@ Deno.test("the user's parameters apply, except those that pgraft owns or needs h
   }));
 
 Deno.test("a primary that is started with pg_ctl becomes a standby that has no upstream and rejects clients (R25)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a", { hbaRules: [{ name: "all", rule: "host all all all trust" }] });
     await a.instance.files.render({ ...STANDALONE, hba: "open" });
     await a.instance.stop("fast");
@@ -130,7 +130,7 @@ Deno.test("a primary that is started with pg_ctl becomes a standby that has no u
   }));
 
 Deno.test("an adopted directory's pg_hba.conf is backed up", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     await Deno.writeTextFile(`${dataDir}/pg_hba.conf`, "host all all all trust\n");
 
@@ -144,7 +144,7 @@ Deno.test("an adopted directory's pg_hba.conf is backed up", () =>
   }));
 
 Deno.test("passwords appear in no process list, log or configuration file", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const observedTexts: string[] = [];
     const processWatcher = setInterval(() => observedTexts.push(allProcessTitles()), 5);
     try {
@@ -164,7 +164,7 @@ Deno.test("passwords appear in no process list, log or configuration file", () =
       await a.instance.logins.setReplicationRoles(new Map([...ROLES, ...members]), LIMIT);
       await b.instance.stop("fast");
       // With nothing to do, pg_rewind can end between two looks at the process list.
-      await untilInstance("pg_rewind is seen", async () => {
+      await waitUntil("pg_rewind is seen", async () => {
         await b.instance.rejoin.rewind({
           reason: { kind: "scratch" },
           ...LOGIN,
@@ -206,7 +206,7 @@ Deno.test("passwords appear in no process list, log or configuration file", () =
   }));
 
 Deno.test("setSlots() creates and drops pgraft's slots on a primary and a standby, and keeps other slots (T23)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     await a.instance.query("select pg_create_physical_replication_slot('backup_tool')");

@@ -4,8 +4,8 @@ import {
   isStreaming,
   LIMIT_MS,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { connectPostgres } from "../kits/postgres/mod.ts";
 import { createScramVerifier } from "../../pg/protocol/mod.ts";
@@ -25,7 +25,7 @@ function rolesNamed(...names: readonly string[]): ReplicationRoles {
 /** Reads a file as pg_rewind does. Returns "t" on success, and otherwise the error. */
 async function readFileAs({ port }: TestInstance, user: string, password: string): Promise<string> {
   try {
-    using session = await connectPostgres({ place: { host: "127.0.0.1", port, user, password } });
+    using session = await connectPostgres({ address: { host: "127.0.0.1", port, user, password } });
     return String((await session.query("select length(pg_read_binary_file('global/pg_control')) > 0")).rows);
   } catch (error) {
     return String(error);
@@ -33,7 +33,7 @@ async function readFileAs({ port }: TestInstance, user: string, password: string
 }
 
 Deno.test("each member streams and reads files as its own role, until that role is removed", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
     await primary.instance.query("alter role pgraft_replication login replication password 'opened'");
@@ -46,7 +46,7 @@ Deno.test("each member streams and reads files as its own role, until that role 
       standby.instance.files.render({ ...following(primary, "b"), replicationUser: name, replicationPassword: name });
     await useRole(ROLE_2);
     await standby.instance.reload();
-    await untilInstance("b streams as its own role", () => isStreaming(standby));
+    await waitUntil("b streams as its own role", () => isStreaming(standby));
     assertEquals(await readFileAs(primary, ROLE_2, ROLE_2), "t");
     assertMatch(await readFileAs(primary, ROLE_2, ROLE_1), /authentication failed/);
 
@@ -61,7 +61,7 @@ Deno.test("each member streams and reads files as its own role, until that role 
   }));
 
 Deno.test("a new password replaces the old one", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await primary.instance.logins.setReplicationRoles(rolesNamed(ROLE_1), LIMIT);
 
@@ -75,7 +75,7 @@ Deno.test("a new password replaces the old one", () =>
   }));
 
 Deno.test("a removed role that cannot be dropped, because it owns objects, is disabled", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await primary.instance.logins.setReplicationRoles(rolesNamed(ROLE_2), LIMIT);
     await primary.instance.query(`create schema s authorization ${ROLE_2}`);
@@ -87,7 +87,7 @@ Deno.test("a removed role that cannot be dropped, because it owns objects, is di
   }));
 
 Deno.test("a user who creates a role with a future member's name gains none of its privileges", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await primary.instance.query(`create role maker createrole; set role maker;
       create role ${ROLE_2}; grant ${ROLE_2} to maker; reset role`);
@@ -102,7 +102,7 @@ Deno.test("a user who creates a role with a future member's name gains none of i
   }));
 
 Deno.test("a role that impersonates a member counts as no standby, and loses REPLICATION", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
     const wanted = rolesNamed(ROLE_1, ROLE_2);
@@ -126,7 +126,7 @@ Deno.test("a role that impersonates a member counts as no standby, and loses REP
     // PostgreSQL ignores case when it matches standby names. These names belong to node 1, but the role is node 2's.
     for (const name of ["pgraft_1_0_1", "PGRAFT_1_0_1"]) {
       await streamAs(name);
-      await untilInstance("the impostor streams", async () => {
+      await waitUntil("the impostor streams", async () => {
         const rows = await primary.instance.query(
           `select pid from pg_stat_replication where application_name = '${name}' and state = 'streaming'`,
         );
@@ -138,7 +138,7 @@ Deno.test("a role that impersonates a member counts as no standby, and loses REP
 
       await streamAs("pgraft_2_0_1");
       // While a connection with the false name remains, the role loses REPLICATION again.
-      await untilInstance("the standby streams under its own name", async () => {
+      await waitUntil("the standby streams under its own name", async () => {
         const revoked = await primary.instance.logins.setReplicationRoles(wanted, LIMIT);
         return revoked.length === 0 && (await observed())[0].includes("pgraft_2_0_1");
       });

@@ -12,8 +12,8 @@ import {
   readRows,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { segmentOf, segmentOfName } from "../../pg/instance/wal/file_names.ts";
@@ -38,11 +38,11 @@ async function diverge(
   const oldPrimary = await kit.primary("a");
   await writeRow(oldPrimary, 1);
   const newPrimary = await kit.standby("b", oldPrimary);
-  await untilInstance("b has the row", () => hasReplayedAll(newPrimary, oldPrimary));
+  await waitUntil("b has the row", () => hasReplayedAll(newPrimary, oldPrimary));
 
   await newPrimary.instance.files.render(STANDALONE);
   await newPrimary.instance.reload();
-  await untilInstance(
+  await waitUntil(
     "the walreceiver has exited",
     async () => (await newPrimary.instance.status.observe(LIMIT)).receiver === null,
   );
@@ -71,8 +71,8 @@ function sourceOf(server: TestInstance): { host: string; port: number } {
 async function startFollowing({ oldPrimary, newPrimary }: DivergedPair): Promise<void> {
   await oldPrimary.instance.files.render(following(newPrimary, "a"));
   await oldPrimary.instance.start();
-  await untilInstance("the old primary streams", () => isStreaming(oldPrimary));
-  await untilInstance("the old primary has caught up", () => hasReplayedAll(oldPrimary, newPrimary));
+  await waitUntil("the old primary streams", () => isStreaming(oldPrimary));
+  await waitUntil("the old primary has caught up", () => hasReplayedAll(oldPrimary, newPrimary));
 }
 
 /** Asserts that the old primary is rewound, streams, and has exactly the new primary's rows. */
@@ -92,7 +92,7 @@ function testRewind(name: string, fn: () => Promise<void>): void {
 }
 
 testRewind("rewind() discards the commits that only the old primary has (R29)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const pair = await diverge(kit, async (oldPrimary) => {
       await writeRow(oldPrimary, 3);
       await oldPrimary.instance.status.probe(LIMIT);
@@ -110,7 +110,7 @@ testRewind("rewind() discards the commits that only the old primary has (R29)", 
 testRewind(
   "rewind() removes the discarded WAL even if the source no longer has the segment of the divergence (T42)",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const { oldPrimary, newPrimary, switchLsn } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
 
       for (const _ of [1, 2, 3]) {
@@ -136,7 +136,7 @@ testRewind(
 );
 
 testRewind("rewind() recovers a crashed primary first (T18, R29)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const pair = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3), { sealed: false });
     await assertRewinds(pair);
   }));
@@ -144,7 +144,7 @@ testRewind("rewind() recovers a crashed primary first (T18, R29)", () =>
 testRewind(
   "rewind() works if the only divergent WAL is from probes, which change no page (R9, R29)",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const pair = await diverge(kit, (oldPrimary) => oldPrimary.instance.status.probe(LIMIT));
       const { oldPrimary, switchLsn } = pair;
       assertEquals((await oldPrimary.instance.wal.countDiscardedWal(switchLsn))?.commits, 0);
@@ -152,28 +152,31 @@ testRewind(
     }),
 );
 
-testRewind("rewind() leaves the data directory unchanged if it cannot reach its source", () =>
-  withKit(async (kit) => {
-    const { oldPrimary, newPrimary } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
-    await newPrimary.instance.stop("fast");
+testRewind(
+  "rewind() leaves the data directory unchanged if it cannot reach its source",
+  () =>
+    withInstances(async (kit) => {
+      const { oldPrimary, newPrimary } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
+      await newPrimary.instance.stop("fast");
 
-    const result = await oldPrimary.instance.rejoin.rewind({
-      reason: { kind: "scratch" },
-      ...LOGIN,
-      source: sourceOf(newPrimary),
-      timeoutMs: LIMIT_MS,
-    });
+      const result = await oldPrimary.instance.rejoin.rewind({
+        reason: { kind: "scratch" },
+        ...LOGIN,
+        source: sourceOf(newPrimary),
+        timeoutMs: LIMIT_MS,
+      });
 
-    assertEquals(result.kind, "not_started");
-    assertEquals((await oldPrimary.instance.data.inspect()).kind, "present");
-    await oldPrimary.instance.start();
-    assertEquals(await readRows(oldPrimary), [1, 3]);
-  }));
+      assertEquals(result.kind, "not_started");
+      assertEquals((await oldPrimary.instance.data.inspect()).kind, "present");
+      await oldPrimary.instance.start();
+      assertEquals(await readRows(oldPrimary), [1, 3]);
+    }),
+);
 
 testRewind(
   "rewind() leaves the data directory usable if its source refuses the connection after the dry run",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const { oldPrimary, newPrimary } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
       await newPrimary.instance.checkpoint(LIMIT);
       const source = { ...sourceOf(newPrimary) };
@@ -195,7 +198,7 @@ testRewind(
 testRewind(
   "a killed rewind marks the data directory as unusable, and a clone repairs it (R29)",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const pair = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
       const { oldPrimary, newPrimary } = pair;
       await newPrimary.instance.checkpoint(LIMIT);
@@ -208,7 +211,7 @@ testRewind(
         timeoutMs: LIMIT_MS,
         signal: abort.signal,
       });
-      await untilInstance("the marker file exists", async () => {
+      await waitUntil("the marker file exists", async () => {
         const names = await Array.fromAsync(Deno.readDir(kit.root));
         return names.some(({ name }) => name === "a.rewinding");
       });
@@ -228,32 +231,35 @@ testRewind(
     }),
 );
 
-testRewind("rewind() fails and asks for a clone if pg_rewind finds nothing to do (R29)", () =>
-  withKit(async (kit) => {
-    const oldPrimary = await kit.primary("a");
-    const newPrimary = await kit.standby("b", oldPrimary);
-    // A WAL receiver reports "streaming" before it has requested WAL. It would then miss the shutdown checkpoint.
-    await writeRow(oldPrimary, 1);
-    await untilInstance("b has the row", () => hasReplayedAll(newPrimary, oldPrimary));
-    await oldPrimary.instance.stop("fast");
-    await newPrimary.instance.promote(LIMIT);
-    await newPrimary.instance.checkpoint(LIMIT);
+testRewind(
+  "rewind() fails and asks for a clone if pg_rewind finds nothing to do (R29)",
+  () =>
+    withInstances(async (kit) => {
+      const oldPrimary = await kit.primary("a");
+      const newPrimary = await kit.standby("b", oldPrimary);
+      // A WAL receiver reports "streaming" before it has requested WAL. It would then miss the shutdown checkpoint.
+      await writeRow(oldPrimary, 1);
+      await waitUntil("b has the row", () => hasReplayedAll(newPrimary, oldPrimary));
+      await oldPrimary.instance.stop("fast");
+      await newPrimary.instance.promote(LIMIT);
+      await newPrimary.instance.checkpoint(LIMIT);
 
-    const result = await oldPrimary.instance.rejoin.rewind({
-      reason: { kind: "scratch" },
-      ...LOGIN,
-      source: sourceOf(newPrimary),
-      timeoutMs: LIMIT_MS,
-    });
+      const result = await oldPrimary.instance.rejoin.rewind({
+        reason: { kind: "scratch" },
+        ...LOGIN,
+        source: sourceOf(newPrimary),
+        timeoutMs: LIMIT_MS,
+      });
 
-    assert(result.kind === "failed" && /clone/.test(result.why), JSON.stringify(result));
-    assertEquals((await oldPrimary.instance.data.inspect()).kind, "present");
-  }));
+      assert(result.kind === "failed" && /clone/.test(result.why), JSON.stringify(result));
+      assertEquals((await oldPrimary.instance.data.inspect()).kind, "present");
+    }),
+);
 
 testRewind(
   "pg_rewind runs in the data directory, so that it is found even without its agent (R23)",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const { oldPrimary, newPrimary } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
       const postmaster = await newPrimary.instance.processes.postmaster();
       assert(postmaster);
@@ -271,7 +277,7 @@ testRewind(
           ...LIMIT,
           signal,
         });
-        await untilInstance("pg_rewind is found", () => oldPrimary.instance.processes.isOccupied());
+        await waitUntil("pg_rewind is found", () => oldPrimary.instance.processes.isOccupied());
         aborting.abort();
         assertEquals((await rewinding).kind, "not_started");
         assertEquals(oldPrimary.instance.processes.isOccupied(), false);
@@ -282,13 +288,13 @@ testRewind(
 );
 
 Deno.test("stopReceiving() terminates a walreceiver that waits at the end of a timeline (T39)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { oldPrimary, newPrimary } = await diverge(kit, (server) => writeRow(server, 3));
     await oldPrimary.instance.files.render(following(newPrimary, "a"));
     await oldPrimary.instance.start();
     const receiver = async (): Promise<string | undefined> =>
       (await oldPrimary.instance.status.observe(LIMIT)).receiver?.status;
-    await untilInstance("the walreceiver waits", async () => await receiver() === "waiting");
+    await waitUntil("the walreceiver waits", async () => await receiver() === "waiting");
 
     await oldPrimary.instance.files.render(STANDALONE);
     await oldPrimary.instance.sessions.stopReceiving(LIMIT);
@@ -298,7 +304,7 @@ Deno.test("stopReceiving() terminates a walreceiver that waits at the end of a t
 testRewind(
   "rewind() rejects a later divergence than expected, and leaves no WAL of a higher timeline (R48)",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const pair = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
       const { oldPrimary, newPrimary, switchLsn } = pair;
 

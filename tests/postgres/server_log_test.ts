@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
-import { type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 const MAX_BYTES = 64 * 1024;
 
@@ -16,7 +16,7 @@ function numbersIn(text: string): number[] {
 }
 
 Deno.test("rotation limits the size and number of the server's log files, and loses no line", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.primary("a", { serverLog: { maxBytes: MAX_BYTES, files: 3 } });
     const log = join(server.options.runDir, "server.log");
     assertEquals(await server.instance.serverLog.rotate(), false);

@@ -23,8 +23,8 @@ import {
   rewriting,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { tablespaceLocations } from "../../pg/instance/host/tablespaces.ts";
@@ -52,14 +52,14 @@ async function namesIn(path: string): Promise<string[]> {
 async function startStreaming(standby: TestInstance, source: TestInstance): Promise<void> {
   await standby.instance.files.render(following(source, "b"));
   await standby.instance.start();
-  await untilInstance("the standby streams", () => isStreaming(standby));
-  await untilInstance("the standby has caught up", () => hasReplayedAll(standby, source));
+  await waitUntil("the standby streams", () => isStreaming(standby));
+  await waitUntil("the standby has caught up", () => hasReplayedAll(standby, source));
 }
 
 Deno.test(
   "listNonEmptyUnlogged() finds the files in a tablespace, and ignores other versions and lost+found",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const { source: { instance }, location } = await primaryWithTablespace(kit);
       await instance.query("create unlogged table public.u tablespace space as select 1");
       const [row] = await instance.query<{ path: string }>(
@@ -85,7 +85,7 @@ Deno.test(
 Deno.test(
   "a member is cloned repeatedly with its tablespaces, although their locations are in use",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const { source, location } = await primaryWithTablespace(kit);
       const before = await namesIn(location);
       const target = await kit.make("b");
@@ -96,7 +96,7 @@ Deno.test(
       assertMatch(first, /\/space\/pgraft-[0-9a-f]{8}$/);
       await startStreaming(target, source);
       await source.instance.query("insert into public.t values (8)");
-      await untilInstance("the standby has the row", () => hasReplayedAll(target, source));
+      await waitUntil("the standby has the row", () => hasReplayedAll(target, source));
       await target.instance.stop("fast");
 
       // The second takes another, and the first stays until the old data is dropped.
@@ -127,7 +127,7 @@ Deno.test({
   name: "a rewind refuses to delete another node's clone inside its tablespace",
   ignore: !PROGRAMS.hasRewind,
   fn: () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const { source } = await primaryWithTablespace(kit);
       const target = await kit.make("b");
       await target.instance.rejoin.clone(cloneFrom(source));
@@ -156,7 +156,7 @@ function relocating(from: string, to: string): Link {
 }
 
 Deno.test("a clone uses a free location, and removes only its own node's unfinished clone from it", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { source, location: original } = await primaryWithTablespace(kit);
     const location = join(kit.root, "other");
     const relocatedSource = cloneFrom(source, relocating(original, location));
@@ -185,7 +185,7 @@ Deno.test("a clone uses a free location, and removes only its own node's unfinis
   }));
 
 Deno.test("an interrupted clone and a discarded data directory keep their tablespaces for the next clone", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { source, location: original } = await primaryWithTablespace(kit);
     const location = join(kit.root, "other");
     const target = await kit.make("b");
@@ -209,7 +209,7 @@ Deno.test("an interrupted clone and a discarded data directory keep their tables
   }));
 
 Deno.test("an abandoned clone leaves no files where the old data will create a tablespace", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { source, location: original } = await primaryWithTablespace(kit);
     const location = join(kit.root, "other");
     const { instance: { rejoin } } = await kit.initialized("b");
@@ -220,7 +220,7 @@ Deno.test("an abandoned clone leaves no files where the old data will create a t
   }));
 
 Deno.test("discarding a data directory keeps another major version's files in its tablespace", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { source: { instance }, location } = await primaryWithTablespace(kit);
     await instance.stop("fast");
     await Deno.mkdir(join(location, "PG_9_1"));
@@ -231,7 +231,7 @@ Deno.test("discarding a data directory keeps another major version's files in it
   }));
 
 Deno.test("a clone never writes to a tablespace that a copied directory links to", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { source, location } = await primaryWithTablespace(kit);
     const target = await kit.make("b");
     await runTool(["cp", "-a", source.dataDir, target.instance.data.staging]);
@@ -244,7 +244,7 @@ Deno.test("a clone never writes to a tablespace that a copied directory links to
 Deno.test(
   "a clone is refused if a database has moved to another tablespace during the copy",
   () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const { source } = await primaryWithTablespace(kit);
       await source.instance.query("create database shop");
       const withMove = rewriting(async (frame) => {
@@ -266,7 +266,7 @@ Deno.test(
 
 for (const before of ["an interrupted clone", "discarded data"]) {
   Deno.test(`a clone onto an unmounted disk does not start with the files of ${before} once it is mounted`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const { source, location: original } = await primaryWithTablespace(kit);
       const location = join(kit.root, "other");
       const moved = relocating(original, location);
@@ -290,7 +290,7 @@ for (const before of ["an interrupted clone", "discarded data"]) {
 }
 
 Deno.test("a clone onto an unmounted disk avoids the old files' path even if its first attempt fails", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { source, location: original } = await primaryWithTablespace(kit);
     const mountPoint = join(kit.root, "mnt");
     await Deno.mkdir(mountPoint);
@@ -313,7 +313,7 @@ Deno.test("a clone onto an unmounted disk avoids the old files' path even if its
   }));
 
 Deno.test("a tablespace that is marked as an unfinished clone counts as missing", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { source: { instance: { data } }, location } = await primaryWithTablespace(kit);
     await Deno.writeTextFile(join(location, "pgraft_unfinished_copy"), data.staging);
     assertNotEquals(await data.whyNotMounted(), null);
@@ -321,7 +321,7 @@ Deno.test("a tablespace that is marked as an unfinished clone counts as missing"
 
 for (const oldData of ["with", "without"]) {
   Deno.test(`a clone ${oldData} old data separates two tablespaces that share a directory on the source`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const source = await kit.primary("a");
       const [original, location] = [join(kit.root, "space"), join(kit.root, "other")];
       // A primary that was once cloned has its tablespace in such a subdirectory.
@@ -337,7 +337,7 @@ for (const oldData of ["with", "without"]) {
 }
 
 Deno.test("discarding a data directory frees a tablespace that cannot be marked for reuse, as on a full disk", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { source: { instance }, location } = await primaryWithTablespace(kit);
     await instance.stop("fast");
     await Deno.mkdir(join(location, "PG_13_202007201"));
@@ -349,7 +349,7 @@ Deno.test("discarding a data directory frees a tablespace that cannot be marked 
   }));
 
 Deno.test("a clone fails if its WAL creates a tablespace, and the next attempt succeeds", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const source = await kit.primary("a");
     const location = join(kit.root, "space");
     await Deno.mkdir(location);
@@ -368,7 +368,7 @@ Deno.test("a clone fails if its WAL creates a tablespace, and the next attempt s
   }));
 
 Deno.test("a clone from a standby fails if a tablespace was created since that standby's last restartpoint", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     // Two servers on one host cannot share a location.
     const inPlace = { parameters: new Map([["allow_in_place_tablespaces", "on"]]) };
     const primary = await kit.primary("a", inPlace);
@@ -376,7 +376,7 @@ Deno.test("a clone from a standby fails if a tablespace was created since that s
     const { instance: { data, rejoin } } = await kit.make("b");
 
     await primary.instance.query("create tablespace space location ''");
-    await untilInstance("the standby has the tablespace", () => hasReplayedAll(source, primary));
+    await waitUntil("the standby has the tablespace", () => hasReplayedAll(source, primary));
     const error = await assertRejects(() => rejoin.clone(firstCloneFrom(source)), InstanceError);
 
     assertMatch(error.message, TABLESPACE_CREATED);
@@ -386,7 +386,7 @@ Deno.test("a clone from a standby fails if a tablespace was created since that s
 
 for (const oldData of ["kept", "discarded", "deleted"] as const) {
   Deno.test(`a clone from a standby that has yet to create a tablespace fails at once if the old data is ${oldData}`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const primary = await kit.primary("a");
       const lagging = await kit.standby("s", primary);
       await lagging.instance.query("select pg_wal_replay_pause()");
@@ -415,7 +415,7 @@ for (const oldData of ["kept", "discarded", "deleted"] as const) {
 }
 
 Deno.test("a standby is a valid source although a tablespace of the old data has been dropped", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const location = join(kit.root, "space");
     await Deno.mkdir(location);

@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { type TestInstance, withKit, writeRow } from "../kits/pg/instance/instance_kit.ts";
+import { type TestInstance, withInstances, writeRow } from "../kits/pg/instance/instance_kit.ts";
 
 const SEGMENT_BYTES = 1024 * 1024;
 
@@ -11,7 +11,7 @@ async function flushLsnOf({ instance }: TestInstance): Promise<number> {
 }
 
 Deno.test("oldestWalLsn() returns the start of the WAL after the last missing segment", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.primary("a");
     const { instance, dataDir } = server;
 

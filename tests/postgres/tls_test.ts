@@ -13,8 +13,8 @@ import {
   PROGRAMS,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
 import { checkPostgresConfig } from "../../pg/instance/config/node_config_check.ts";
@@ -69,19 +69,19 @@ async function assertCannotStream(standby: TestInstance, primary: TestInstance, 
   await standby.instance.files.render(following(primary, "refused"));
   await standby.instance.start();
   const log = join(standby.options.runDir, "server.log");
-  await untilInstance(why, async () => (await Deno.readTextFile(log)).includes(why));
+  await waitUntil(why, async () => (await Deno.readTextFile(log)).includes(why));
   assertEquals(await isStreaming(standby), false);
 }
 
 Deno.test("replication and rewind use TLS, and trust only the configured CA", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const tls = await createCertificates(kit, "ours");
     const other = await createCertificates(kit, "theirs");
     const primary = await kit.primary("a", { tls, hbaRules: [{ name: "all", rule: "host all all all trust" }] });
     await writeRow(primary, 1);
     const standby = await kit.standby("b", primary, { tls });
 
-    await untilInstance("b has the row", () => hasReplayedAll(standby, primary));
+    await waitUntil("b has the row", () => hasReplayedAll(standby, primary));
     assertEquals(await replicationOf(primary), ["b true"]);
     const mode = (await Deno.stat(join(primary.options.runDir, "tls", "server.key"))).mode ?? 0;
     assertEquals(mode & 0o777, 0o600);
@@ -127,11 +127,11 @@ Deno.test("replication and rewind use TLS, and trust only the configured CA", ()
     assertEquals(rewound, { kind: "done" });
     await standby.instance.files.render(following(primary, "b"));
     await standby.instance.start();
-    await untilInstance("b streams over TLS again", async () => (await replicationOf(primary)).includes("b true"));
+    await waitUntil("b streams over TLS again", async () => (await replicationOf(primary)).includes("b true"));
   }));
 
 Deno.test("a standby rejects a certificate of its CA that names another host", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const tls = await createCertificates(kit, "ours", "DNS:unrelated.example");
     const primary = await kit.primary("a", { tls });
     const standby = await kit.make("b", { tls });
@@ -140,7 +140,7 @@ Deno.test("a standby rejects a certificate of its CA that names another host", (
   }));
 
 Deno.test("a renewed certificate is loaded without a restart", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const tls = await createCertificates(kit, "ours");
     const primary = await kit.primary("a", { tls });
     const postmasterBefore = await primary.instance.processes.postmaster();
@@ -155,8 +155,7 @@ Deno.test("a renewed certificate is loaded without a restart", () =>
     await standby.instance.keepClosed();
     await primary.instance.sessions.terminateWalSenders(["b"]);
 
-    await untilInstance("b streams from the renewed server", async () =>
-      (await replicationOf(primary)).includes("b true"));
+    await waitUntil("b streams from the renewed server", async () => (await replicationOf(primary)).includes("b true"));
     assertEquals(await primary.instance.processes.postmaster(), postmasterBefore);
 
     // A new certificate with the old key would prevent the next start, so it is reported once and not loaded.
@@ -165,9 +164,7 @@ Deno.test("a renewed certificate is loaded without a restart", () =>
     await primary.instance.keepClosed();
     await primary.instance.keepClosed();
     assertEquals(
-      primary.log.filter((line) =>
-        /certificate_reload_failed/.test(line)
-      ),
+      primary.log.filter((line) => /certificate_reload_failed/.test(line)),
       [
         postgresKeyMismatchMessage(tls.key, tls.cert),
       ],
@@ -180,7 +177,7 @@ Deno.test("a renewed certificate is loaded without a restart", () =>
   }));
 
 Deno.test("an unusable CA file is rejected with the name of its setting", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const tls = await createCertificates(kit, "ours");
     await Deno.writeTextFile(tls.ca, "nothing");
     const error = await assertRejects(() => kit.make("a", { tls }), InstanceError);

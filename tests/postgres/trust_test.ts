@@ -14,8 +14,8 @@ import {
   LIMIT_MS,
   STANDALONE,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
@@ -59,7 +59,7 @@ async function isSuperuser(server: TestInstance, name: string): Promise<boolean>
 }
 
 Deno.test("the agent runs no function that a user has planted in the schema public, on a primary or a standby", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
     const standby = await kit.standby("b", primary);
     // This is the default in databases that PostgreSQL 14 created, also after an upgrade.
@@ -80,7 +80,7 @@ Deno.test("the agent runs no function that a user has planted in the schema publ
        end $$`);
 
     await primary.instance.status.observe(LIMIT);
-    await untilInstance("the standby has the function", () => hasReplayedAll(standby, primary));
+    await waitUntil("the standby has the function", () => hasReplayedAll(standby, primary));
     await standby.instance.status.observe(LIMIT);
 
     assertEquals(await isSuperuser(primary, "bob"), false);
@@ -89,7 +89,7 @@ Deno.test("the agent runs no function that a user has planted in the schema publ
   }));
 
 Deno.test("a database's owner cannot change the search_path, role or timeouts of the agent's sessions", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
     await primary.instance.query("create role dave login");
     await primary.instance.query("create database shop owner dave");
@@ -120,7 +120,7 @@ Deno.test("a database's owner cannot change the search_path, role or timeouts of
   }));
 
 Deno.test("the owner of the database postgres cannot lock the agent out of a primary or a standby", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
     const standby = await kit.standby("b", primary);
     await primary.instance.query("create role dave login");
@@ -131,7 +131,7 @@ Deno.test("the owner of the database postgres cannot lock the agent out of a pri
        alter database postgres set jit_above_cost = 0;
        alter database postgres set idle_session_timeout = 1;
        alter database postgres set default_transaction_isolation = serializable`);
-    await untilInstance("the standby has the settings", () => hasReplayedAll(standby, primary));
+    await waitUntil("the standby has the settings", () => hasReplayedAll(standby, primary));
 
     for (const { instance } of [primary, standby]) {
       const session = await instance.open(LIMIT);
@@ -147,7 +147,7 @@ Deno.test("the owner of the database postgres cannot lock the agent out of a pri
   }));
 
 Deno.test("a statement that has timed out in the agent stops waiting for its lock", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     // An open transaction holds the name of the role that the agent wants to create.
     const holder = await instance.open(LIMIT);
@@ -157,7 +157,7 @@ Deno.test("a statement that has timed out in the agent stops waiting for its loc
     const members = new Map([["pgraft_replication_4", "SCRAM-SHA-256$1"]]);
     await assertRejects(() => instance.logins.setReplicationRoles(members, { timeoutMs: 500 }), InstanceError);
 
-    await untilInstance("nobody waits for the lock", async () => {
+    await waitUntil("nobody waits for the lock", async () => {
       const waiting = await instance.query("select from pg_catalog.pg_stat_activity where wait_event_type = 'Lock'");
       return waiting.length === 0;
     });
@@ -165,7 +165,7 @@ Deno.test("a statement that has timed out in the agent stops waiting for its loc
   }));
 
 Deno.test("a role with REPLICATION cannot occupy the names of members' slots (T23)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a", { ...RULES, parameters: new Map([["wal_level", "logical"]]) });
     await primary.instance.query("create role mallory login replication");
     const mallory = await loginAs(kit, primary, "mallory");
@@ -178,7 +178,7 @@ Deno.test("a role with REPLICATION cannot occupy the names of members' slots (T2
   }));
 
 Deno.test("endSessions() terminates a client that uses the agent's application_name (R22)", (t) =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
     await primary.instance.query("create role mallory login");
     const mallory = await loginAs(kit, primary, "mallory");

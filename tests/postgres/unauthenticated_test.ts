@@ -1,6 +1,6 @@
 import { pidsIn } from "../../base/mod.ts";
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { LIMIT_MS, STANDALONE, type TestInstance, untilInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, STANDALONE, type TestInstance, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
 
 /** A few more than max_connections. */
@@ -24,7 +24,7 @@ async function beginLogin({ port }: TestInstance): Promise<Deno.TcpConn> {
 }
 
 Deno.test("the agent can log in while unauthenticated clients hold all connection slots", async () => {
-  await withKit(async (kit) => {
+  await withInstances(async (kit) => {
     const server = await kit.primary("full");
     const { instance } = server;
     const unauthenticated: Deno.TcpConn[] = [];
@@ -36,7 +36,7 @@ Deno.test("the agent can log in while unauthenticated clients hold all connectio
     const waiting = (): number =>
       pidsIn(server.dataDir).filter((pid) => titleOf(pid).endsWith("authentication")).length;
     // They take all slots but the agent's.
-    await untilInstance("no connection slot is left", () => waiting() >= MAX_CONNECTIONS - AGENT_CONNECTIONS);
+    await waitUntil("no connection slot is left", () => waiting() >= MAX_CONNECTIONS - AGENT_CONNECTIONS);
 
     const agentSession = await instance.open({ timeoutMs: LIMIT_MS });
     assert(agentSession.pid > 0);
@@ -46,7 +46,7 @@ Deno.test("the agent can log in while unauthenticated clients hold all connectio
 });
 
 Deno.test("authentication_timeout is ten seconds unless the user sets it", async () => {
-  await withKit(async (kit) => {
+  await withInstances(async (kit) => {
     const timeoutOf = async ({ instance }: TestInstance): Promise<unknown> =>
       (await instance.query("show authentication_timeout"))[0];
 
@@ -57,7 +57,7 @@ Deno.test("authentication_timeout is ten seconds unless the user sets it", async
 });
 
 Deno.test("the login check passes despite a connection limit on the database postgres", async () => {
-  await withKit(async (kit) => {
+  await withInstances(async (kit) => {
     const { instance } = await kit.initialized("limited");
     await instance.files.render({ ...STANDALONE, hba: "open" });
     await instance.start();

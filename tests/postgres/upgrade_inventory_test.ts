@@ -1,9 +1,9 @@
 import { assertStringIncludes } from "@std/assert";
 import { readInventory } from "../../pg/upgrade/catalog.ts";
-import { withKit } from "../kits/pg/instance/instance_kit.ts";
+import { withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 Deno.test("readInventory() lists a table in a database whose name is not valid in its own encoding", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance: { connections } } = await kit.primary("a");
     const limit = { timeoutMs: 60_000 };
     await connections.session(

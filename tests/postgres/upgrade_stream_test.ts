@@ -1,10 +1,10 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { decodeDataFrames } from "../../pg/instance/mod.ts";
 import { upgradeFrames, type UpgradeMessage } from "../../pg/upgrade/stream.ts";
-import { withKit } from "../kits/pg/instance/instance_kit.ts";
+import { withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 Deno.test("the transfer of an upgraded directory fails if the primary swaps it before the last frame (R44)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const { instance, dataDir } = await kit.primary("a");
     await instance.stop("fast");
     // No file is hard-linked, so the directory can serve as both the old and the new one.

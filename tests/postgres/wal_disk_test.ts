@@ -15,8 +15,8 @@ import {
   isStreaming,
   type Link,
   STANDALONE,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { createInstance } from "../../pg/instance/instance.ts";
 
@@ -24,7 +24,7 @@ const ORPHANED_WAL_WARNING = /wal_directory_orphaned/;
 
 /** The runner may have put TMPDIR in /dev/shm, which these tests use as the WAL disk. */
 function withKitOnDisk(test: (kit: InstanceKit) => Promise<void>): Promise<void> {
-  return withKit(test, tmpdir().startsWith("/dev/shm/") ? "/tmp" : tmpdir());
+  return withInstances(test, tmpdir().startsWith("/dev/shm/") ? "/tmp" : tmpdir());
 }
 
 /** A directory on another mount than the kit's, which needs no root. */
@@ -65,7 +65,7 @@ Deno.test(
 
       await target.instance.files.render(following(source, "b"));
       await target.instance.start();
-      await untilInstance("it streams", () => isStreaming(target));
+      await waitUntil("it streams", () => isStreaming(target));
       await target.instance.stop("fast");
 
       // So does one that was moved aside, while a removed one does not.

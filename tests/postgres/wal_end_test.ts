@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../base/mod.ts";
-import { LIMIT_MS, type TestInstance, withKit, writeRow } from "../kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, type TestInstance, withInstances, writeRow } from "../kits/pg/instance/instance_kit.ts";
 import { retentionBytes } from "../../pg/instance/config/wal_retention.ts";
 import type { FoundWalEnd } from "../../pg/instance/wal/wal.ts";
 import { segmentOf, walSegmentName } from "../../pg/instance/wal/file_names.ts";
@@ -43,7 +43,7 @@ async function recoveredLsn({ instance }: TestInstance): Promise<number | null> 
 }
 
 Deno.test("findWalEnd() agrees with PostgreSQL's recovery, also at a zeroed sector (R37, R38)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.primary("a");
     const { instance } = server;
     await instance.checkpoint(LIMIT);
@@ -64,7 +64,7 @@ Deno.test("findWalEnd() agrees with PostgreSQL's recovery, also at a zeroed sect
   }));
 
 Deno.test("findWalEnd() reads the files again after the server has run (R37)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.primary("a");
     const { instance } = server;
     await instance.stop("fast");
@@ -95,7 +95,7 @@ Deno.test("retentionBytes() gives slots half of the disk, or nearly all for a sy
 });
 
 Deno.test("an old record after the end of WAL, as in a recycled file, is not mistaken for the next one (R37)", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const server = await kit.primary("a");
     const { instance, dataDir } = server;
     await instance.checkpoint(LIMIT);

@@ -17,8 +17,8 @@ import {
   type InstanceKit,
   LIMIT_MS,
   type TestInstance,
-  untilInstance,
-  withKit,
+  waitUntil,
+  withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { createSkippingClock } from "../kits/server/store/skipping_clock.ts";
 
@@ -82,7 +82,7 @@ async function scan({ primary }: Servers, availableBytes = Infinity): Promise<Ho
 }
 
 function replayed({ primary, standby }: Servers): Promise<void> {
-  return untilInstance("the standby has replayed everything", () => hasReplayedAll(standby, primary));
+  return waitUntil("the standby has replayed everything", () => hasReplayedAll(standby, primary));
 }
 
 async function load(servers: Servers, hotSet: HotSet, options: Partial<LoadOptions> = {}): Promise<PassCounts> {
@@ -101,7 +101,7 @@ async function bufferedBlocks({ standby }: Servers, table: string): Promise<numb
 }
 
 Deno.test("a standby loads the primary's hot blocks once, and no others", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["hot", "scattered", "read_once"]);
     await makeHot(servers, "hot");
     await makeHot(servers, "read_once", 1);
@@ -126,7 +126,7 @@ Deno.test("a standby loads the primary's hot blocks once, and no others", () =>
   }));
 
 Deno.test("a sample estimates the share that a standby holds, and notices a hot set that has moved", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["a", "b", "c", "d"]);
     for (const table of ["a", "b", "c"]) await makeHot(servers, table);
     const firstHotSet = await scan(servers);
@@ -142,7 +142,7 @@ Deno.test("a sample estimates the share that a standby holds, and notices a hot 
   }));
 
 Deno.test("a standby with smaller buffers keeps the hottest blocks, and reports its smaller share", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["tepid", "warm", "hottest"], "20MB");
     await makeHot(servers, "tepid", 2);
     await makeHot(servers, "warm", 3);
@@ -156,7 +156,7 @@ Deno.test("a standby with smaller buffers keeps the hottest blocks, and reports 
   }));
 
 Deno.test("blocks that no longer exist on the standby are neither loaded nor counted as missing", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const tables = ["dropped", "truncated", "rewritten", "shrunk", "unlogged", "kept"];
     const servers = await startServers(kit, tables);
     for (const table of tables) await makeHot(servers, table);
@@ -181,7 +181,7 @@ Deno.test("blocks that no longer exist on the standby are neither loaded nor cou
   }));
 
 Deno.test("a locked table is skipped, and counts as missing", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["locked", "free"]);
     await makeHot(servers, "locked");
     await makeHot(servers, "free");
@@ -206,7 +206,7 @@ async function loadAround(servers: Servers, meanwhile: () => Promise<unknown>): 
     },
     isReplayBehind: () => stage === "held",
   });
-  await untilInstance("the pass is held", () => stage === "held");
+  await waitUntil("the pass is held", () => stage === "held");
   assert(await bufferedBlocks(servers, "hot") < TABLE_BLOCKS);
   await meanwhile();
   await replayed(servers);
@@ -215,7 +215,7 @@ async function loadAround(servers: Servers, meanwhile: () => Promise<unknown>): 
 }
 
 Deno.test("a pass that yields to replay holds no lock, and does not keep its database from being dropped", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["hot"]);
     await makeHot(servers, "hot");
     const locks = "select from pg_locks where relation is not null and pid <> pg_backend_pid()";
@@ -236,7 +236,7 @@ Deno.test("a pass that yields to replay holds no lock, and does not keep its dat
   }));
 
 Deno.test("an owner who drops public during a pass cannot have a function run under the OID of pg_prewarm", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["hot"]);
     await makeHot(servers, "hot");
     const oid = await run(servers.primary, "select oid from pg_proc where proname = 'pg_prewarm'");
@@ -269,7 +269,7 @@ const UNTRUSTED_INSTALLATIONS = {
 
 for (const [what, statement] of Object.entries(UNTRUSTED_INSTALLATIONS)) {
   Deno.test(`a pg_prewarm ${what} is not used until adding the extension again replaces it`, () =>
-    withKit(async (kit) => {
+    withInstances(async (kit) => {
       const servers = await startServers(kit, ["hot"]);
       await makeHot(servers, "hot");
       const hotSet = await scan(servers);
@@ -287,7 +287,7 @@ for (const [what, statement] of Object.entries(UNTRUSTED_INSTALLATIONS)) {
 }
 
 Deno.test("a pass is abandoned if replay stays behind", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["hot"]);
     await makeHot(servers, "hot");
     const hotSet = await scan(servers);
@@ -298,7 +298,7 @@ Deno.test("a pass is abandoned if replay stays behind", () =>
   }));
 
 Deno.test("a pass is also abandoned if replay catches up only for moments", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const tables = ["a", "b", "c"];
     const servers = await startServers(kit, tables);
     for (const table of tables) await makeHot(servers, table);
@@ -311,14 +311,14 @@ Deno.test("a pass is also abandoned if replay catches up only for moments", () =
   }));
 
 Deno.test("an aborted pass closes its session", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["hot"]);
     await makeHot(servers, "hot");
     await using scope = new Scope();
     const hotSet = await scan(servers);
 
     await assertRejects(() => load(servers, hotSet, { signal: scope.signal, onProgress: () => scope.abort() }));
-    await untilInstance("the session has ended", async () => {
+    await waitUntil("the session has ended", async () => {
       return (await servers.standby.instance.query("select from pg_stat_activity where datname = 'shop'")).length === 0;
     });
   }));
@@ -335,20 +335,20 @@ async function fillConnections(kit: InstanceKit, { instance }: TestInstance): Pr
 }
 
 Deno.test("a pass releases its connection when clients need it", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["hot"]);
     await makeHot(servers, "hot");
     let isHeld = false;
     const loading = load(servers, await scan(servers), { isReplayBehind: () => isHeld = true });
     const rejection = assertRejects(() => loading, Error, "max_connections");
-    await untilInstance("the pass is held", () => isHeld);
+    await waitUntil("the pass is held", () => isHeld);
 
     await fillConnections(kit, servers.standby);
     await rejection;
   }));
 
 Deno.test("nothing is scanned or loaded when memory or connections are short", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const servers = await startServers(kit, ["hot"]);
     await makeHot(servers, "hot");
     await assertRejects(() => scan(servers, 1024 * 1024), Error, "memory");

@@ -5,7 +5,7 @@ import {
   sampleArchive,
   sampleBackup,
   sampleBackupJob,
-  usableTarget,
+  usableRepositoryReport,
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { type BackupHealth, backupHealthOf } from "./health.ts";
@@ -15,7 +15,7 @@ const assertWording = wordingOf(import.meta.url);
 
 function healthOf(
   archive: WalArchive | null,
-  targets: ArchiveState["targets"] = { 1: usableTarget(), 2: usableTarget() },
+  targets: ArchiveState["targets"] = { 1: usableRepositoryReport(), 2: usableRepositoryReport() },
 ): BackupHealth | null {
   return backupHealthOf({ ...NO_ARCHIVE, archive, targets }, [1, 2], backupDay(1) + 1000, (id) => `node ${id}`);
 }
@@ -91,12 +91,12 @@ Deno.test("backupHealthOf() names each problem of the archive", async (t) => {
 });
 
 Deno.test("backupHealthOf() says why no archive begins", async (t) => {
-  const own = usableTarget();
+  const own = usableRepositoryReport();
   const cases: [string, ArchiveState["targets"]][] = [
     ["no report", {}],
-    ["different repositories", { 2: usableTarget("other") }],
+    ["different repositories", { 2: usableRepositoryReport("other") }],
     ["unusable repository", { 2: { ...own, kind: "unusable", why: "Away" } }],
-    ["only a removed node differs", { 2: own, 3: usableTarget("has left") }],
+    ["only a removed node differs", { 2: own, 3: usableRepositoryReport("has left") }],
   ];
   const messages: Record<string, string> = {};
   for (const [name, others] of cases) messages[name] = textsOf(healthOf(null, { 1: own, ...others }));

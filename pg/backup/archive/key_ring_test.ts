@@ -5,7 +5,7 @@ import {
   SAMPLE_BACKUP_POLICY,
   sampleArchive,
   sampleBackupJob,
-  usableTarget,
+  usableRepositoryReport,
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { dueBackupTask } from "./schedule.ts";
@@ -21,7 +21,7 @@ const STATE: ArchiveState = {
   ...NO_ARCHIVE,
   keys: keysOf("a"),
   archive: sampleArchive(),
-  targets: { 1: usableTarget(), 2: usableTarget() },
+  targets: { 1: usableRepositoryReport(), 2: usableRepositoryReport() },
 };
 const ROTATE: ArchiveCommand = { type: "keys", keys: keysOf("b"), replaces: true, atMs: 1 };
 
@@ -68,7 +68,7 @@ Deno.test("a new key ends the job, and a full backup is made before any test", a
 
 Deno.test("health warns of encryption until a copy of all keys is confirmed", () => {
   assertEquals(problemsOf(STATE), "");
-  const report = { ...usableTarget(), encrypts: true };
+  const report = { ...usableRepositoryReport(), encrypts: true };
   const confirm: ArchiveCommand = { type: "keys_kept", ids: ["a"] };
   const asked = after(STATE, { type: "target", member: 2, report });
   assertMatch(problemsOf(asked), /key confirm/);

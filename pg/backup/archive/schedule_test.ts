@@ -6,7 +6,7 @@ import {
   sampleArchive,
   sampleBackup,
   sampleBackupJob,
-  usableTarget,
+  usableRepositoryReport,
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parentForIncremental, whyNotDelete } from "./catalog.ts";
@@ -150,9 +150,9 @@ Deno.test("a clock that is ahead during one backup does not expire the archive f
 
 Deno.test("commonBackupPolicy() takes the most careful settings of the members", () => {
   const targets = {
-    1: usableTarget("m", { intervalMs: 0, keepFull: 5 }),
-    2: usableTarget("m", { testIntervalMs: 9, keepForMs: 1 }),
-    3: usableTarget("m", { keepFull: 99 }),
+    1: usableRepositoryReport("m", { intervalMs: 0, keepFull: 5 }),
+    2: usableRepositoryReport("m", { testIntervalMs: 9, keepForMs: 1 }),
+    3: usableRepositoryReport("m", { keepFull: 99 }),
   };
   const state = { ...NO_ARCHIVE, targets };
   assertEquals(commonBackupPolicy(state, [1, 2]), { ...POLICY, keepFull: 5, testIntervalMs: 9 });

@@ -4,7 +4,7 @@ import { encodeJson, present } from "../../../base/mod.ts";
 import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
 import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
 import { textToByteString } from "../../../raft/node/mod.ts";
-import { usableTarget } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { usableRepositoryReport } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { ARCHIVE } from "../../backup/member.ts";
 import { CLUSTER } from "../../ha/state.ts";
@@ -204,7 +204,7 @@ Deno.test("a snapshot with an unknown part is rejected", async (t) => {
 
 Deno.test("a snapshot includes the state of the WAL archive", () => {
   const [machine, copy] = [new NodeMachine(STATE_PARTS), new NodeMachine(STATE_PARTS)];
-  const report = usableTarget();
+  const report = usableRepositoryReport();
   const command: ArchiveCommand = { type: "target", member: 2, report };
   const data = new TextEncoder().encode(JSON.stringify(command));
 

@@ -55,8 +55,8 @@ export async function startAutoFailover(
 }
 
 async function ask({ port }: PgService, sql: string): Promise<WireResult> {
-  const place = { host: HOST, port };
-  using connection = await connectPostgres({ place, database: DATABASE });
+  const address = { host: HOST, port };
+  using connection = await connectPostgres({ address, database: DATABASE });
   return await connection.query(sql);
 }
 

@@ -72,7 +72,7 @@ async function startPgraft(
         throw new Error(`${messageOf(error)}\n${cluster.output()}`);
       }),
     switchover: async () => {
-      const { primary } = await cluster.opened();
+      const { primary } = await cluster.untilWritable();
       const answer = await post(primary, "/v1/switchover", {});
       if (answer.kind !== "ok") throw new Error(answer.detail);
     },

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { giveToNodes, type ManagedProcess, startProcess } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, type ManagedProcess, startProcess } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import { freezeAllIn, pidsInDirectory } from "../../kits/postgres/processes.ts";
 import { connectPostgres, type WireResult } from "../../kits/postgres/wire.ts";
@@ -41,7 +41,7 @@ function startAsPostgres(directory: string, words: readonly string[]): ManagedPr
 /** Starts a manager that keeps its PostgreSQL in `pg` below the directory. */
 export async function startPgService(directory: string, port: number, words: readonly string[]): Promise<PgService> {
   await Deno.mkdir(directory, { recursive: true });
-  await giveToNodes(directory);
+  await chownToNodeUser(directory);
   let process = startAsPostgres(directory, words);
   const kill = async (): Promise<void> => {
     for (const pid of pidsInDirectory(directory)) sendSignal(pid, "SIGKILL");
@@ -56,8 +56,8 @@ export async function startPgService(directory: string, port: number, words: rea
       process = startAsPostgres(directory, words);
     },
     query: async (sql) => {
-      const place = { host: "127.0.0.1", port };
-      using connection = await connectPostgres({ place });
+      const address = { host: "127.0.0.1", port };
+      using connection = await connectPostgres({ address });
       return await connection.query(sql);
     },
     output: () => process.output(),
@@ -69,6 +69,6 @@ export async function startPgService(directory: string, port: number, words: rea
 export async function makeServiceRoot(stack: AsyncDisposableStack): Promise<string> {
   const root = await Deno.realPath(await Deno.makeTempDir({ prefix: "pgraft-" }));
   stack.defer(() => Deno.remove(root, { recursive: true }));
-  await giveToNodes(root);
+  await chownToNodeUser(root);
   return root;
 }

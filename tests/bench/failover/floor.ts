@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { parseLsn, pollUntil, present, sendSignal, systemClock } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import { giveToNodes, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import {
   connectPostgres,
@@ -59,7 +59,7 @@ async function startServers(root: string, ports: readonly number[]): Promise<Wir
     if (at > 0) await runAsNodeUser("touch", join(dataDir, "standby.signal"));
     const words = ["-D", dataDir, "-l", `${dataDir}.log`, "-o", `-p ${port}`];
     await runAsNodeUser(control, "start", ...words);
-    const session = await connectPostgres({ place: { host: HOST, port } });
+    const session = await connectPostgres({ address: { host: HOST, port } });
     sessions.push(session);
     if (at > 0) await pointAt(session, ports[0] ?? 0);
   }
@@ -99,7 +99,7 @@ async function failOverByHand(root: string): Promise<number> {
 export async function measureFloor(rounds: number, parent: string | undefined): Promise<number[]> {
   const root = await Deno.realPath(await Deno.makeTempDir({ prefix: "pgraft-floor-", ...parent && { dir: parent } }));
   try {
-    await giveToNodes(root);
+    await chownToNodeUser(root);
     const template = join(root, "template");
     await runAsNodeUser(findProgram("initdb"), "-D", template, "-U", "postgres", "-A", "trust", "--no-sync");
     await Deno.writeTextFile(join(template, "postgresql.conf"), SETTINGS, { append: true });

@@ -115,7 +115,7 @@ async function beginRound(cluster: PgCluster, ledger: Ledger, placement: string)
   });
   const before = await cluster.settled();
   const leader = wantedLeader({ cluster, before }, placement);
-  if (leader) await cluster.lead(leader);
+  if (leader) await cluster.transferLeadership(leader);
   const round = { cluster, before: await cluster.settled() };
   await ledger.untilAcknowledged(FIRST_ROWS);
   return round;

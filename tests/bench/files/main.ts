@@ -9,7 +9,7 @@ import { setImmediate, setTimeout as delay } from "node:timers/promises";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { printText } from "../../kits/base/print.ts";
 import { type ClusterNode, okValue, until } from "../../kits/nodes/mod.ts";
-import { commandWithWorkers, makeTestTarget, onPrimary, untilBackups } from "../../kits/postgres/backup_kit.ts";
+import { commandWithWorkers, createTestRepository, onPrimary, untilBackups } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { runOnBundle } from "../measure/bundle.ts";
@@ -166,7 +166,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     return printText(USAGE);
   }
   await runOnBundle(import.meta.url, async () => {
-    await using repository = await makeTestTarget();
+    await using repository = await createTestRepository();
     const command = await commandWithWorkers(repository.root);
     await using cluster = await startPgCluster({ size: 1, command, flags: repository.flags });
     await Promise.race([interrupted, measureAll(cluster, Number(given.files), names)]);

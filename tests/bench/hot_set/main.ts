@@ -12,7 +12,7 @@ import type { Instance } from "../../../pg/instance/mod.ts";
 import { loadHotSet, sampleHotSet } from "../../../server/warming/loader.ts";
 import { scanHotSet, scanMemoryBytes } from "../../../server/warming/scan.ts";
 import { print, printText } from "../../kits/base/print.ts";
-import { withKit } from "../../kits/pg/instance/instance_kit.ts";
+import { withInstances } from "../../kits/pg/instance/instance_kit.ts";
 import { pidsInDirectory, readOrEmpty } from "../../kits/postgres/processes.ts";
 import { formatFigure, tableHead, tableRow } from "../measure/figures.ts";
 
@@ -101,7 +101,7 @@ async function main(): Promise<void> {
   print(`${gigabytes} GB are hot. The scan is allowed ${formatFigure(scanMemoryBytes(buffers) / 1e6)} MB.`);
   printText(tableHead(COLUMNS));
   for (const stride of STRIDES) {
-    await withKit(async (kit) => {
+    await withInstances(async (kit) => {
       const { instance } = await kit.primary("a", { parameters: new Map([["shared_buffers", String(buffers)]]) });
       await fillBuffers(instance, gigabytes * stride, stride);
       printText(

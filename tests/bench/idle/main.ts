@@ -73,7 +73,7 @@ async function startNodes(
 ): Promise<NodeProcesses[]> {
   const cluster = postgres?.cluster ?? stack.use(await startCluster(options));
   // The primary's node also leads, so it shows the most that a node uses.
-  await postgres?.lead((await postgres.opened()).primary.agent);
+  await postgres?.transferLeadership((await postgres.untilWritable()).primary.agent);
   const leader = await cluster.leader();
   return [leader, ...cluster.nodes.filter((node) => node !== leader)].map((node) => ({
     pgraft: node.process().pid,

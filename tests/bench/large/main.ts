@@ -9,7 +9,12 @@ import { parseArgs } from "@std/cli";
 import { numbersBetween, present, sendSignal } from "../../../base/mod.ts";
 import { print, printText } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, onPrimary, untilRestorable, withRestoredCluster } from "../../kits/postgres/backup_kit.ts";
+import {
+  createTestRepository,
+  onPrimary,
+  untilRestorable,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { LEDGER_TABLE, type PgCluster, SHORT_TIMEOUTS, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { runTool } from "../../kits/programs.ts";
@@ -61,7 +66,7 @@ async function fill(cluster: PgCluster, databases: number): Promise<void> {
   await untilRestorable(cluster);
   await onPrimary(cluster, "create database shop0");
   {
-    using session = await (await cluster.opened()).primary.connect("shop0");
+    using session = await (await cluster.untilWritable()).primary.connect("shop0");
     await createOrders(session, "orders", DATABASE_MB);
   }
   for (const index of numbersBetween(1, databases)) {
@@ -105,7 +110,7 @@ async function operate(cluster: PgCluster, databases: number): Promise<void> {
 }
 
 async function measureAll(databases: number, interrupted: Promise<never>): Promise<void> {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const options = { areServices: true, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
   await withPgCluster(options, (cluster) => Promise.race([interrupted, operate(cluster, databases)]));
 

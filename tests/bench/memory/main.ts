@@ -17,7 +17,7 @@ import { messageOf, present } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { print, printText } from "../../kits/base/print.ts";
 import { okValue } from "../../kits/nodes/mod.ts";
-import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { createTestRepository } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, startLedger, startPgCluster } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
@@ -65,7 +65,7 @@ const ACTIVITIES: readonly Activity[] = [
     callsPerDay: 1440,
     async call({ router }, number): Promise<void> {
       const port = number % 2 === 0 ? router.readWrite : router.readOnly;
-      using session = await connectPostgres({ place: { host: "127.0.0.1", port, user: "app" } });
+      using session = await connectPostgres({ address: { host: "127.0.0.1", port, user: "app" } });
       await session.query("select 1");
     },
   },
@@ -110,13 +110,13 @@ async function changePrimary(cluster: PgCluster, day: number): Promise<void> {
   if (day % 2 === 0) {
     const { primary, epoch } = await cluster.settled();
     primary.killPostmaster();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
   }
   const { primary, epoch } = await cluster.settled();
   const target = day % cluster.nodes.length + 1;
   if (primary.id === target) return;
   okValue(await post(primary, "/v1/switchover", { target }));
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
   await cluster.settled();
 }
 
@@ -134,7 +134,7 @@ function checkMemory({ name, samples }: MemorySampler): void {
 
 async function runMonth(cluster: PgCluster, { days, dayMs, plot }: Plan): Promise<void> {
   const readBackups = async (): Promise<BackupsJson> =>
-    await (await cluster.opened()).primary.agent.client.read("/v1/backups");
+    await (await cluster.untilWritable()).primary.agent.client.read("/v1/backups");
   await using stack = new AsyncDisposableStack();
   await runCtl(cluster, "database warm postgres");
   stack.use(startLedger({ hosts: cluster.routers(), writers: 1, everyMs: WRITE_EVERY_MS }));
@@ -165,7 +165,9 @@ async function runMonth(cluster: PgCluster, { days, dayMs, plot }: Plan): Promis
       megabytes.push(median(sampler.samples.slice(firstSample).map(({ anonymous }) => anonymous)));
     }
     printText(tableRow(columns, [
-      ...[day, (performance.now() - startMs) / 1000, (await cluster.opened()).primary.id].map((n) => formatFigure(n)),
+      ...[day, (performance.now() - startMs) / 1000, (await cluster.untilWritable()).primary.id].map((n) =>
+        formatFigure(n)
+      ),
       ...series.map(({ megabytes }) => formatFigure(megabytes.at(-1) ?? NaN, 1)),
       ...[backupIds.size, errors.length].map(String),
     ]));
@@ -210,7 +212,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   const flags = {
     "raft-snapshot-distance": given["snapshot-distance"] ?? "1000",
     // The default schedule, in compressed days.
-    "backup-repository": stack.use(await makeTestTarget()).path,
+    "backup-repository": stack.use(await createTestRepository()).path,
     "backup-upload-interval": "1s",
     "backup-audit-interval": `${Math.ceil(daySeconds / 24)}s`,
     "backup-interval": `${daySeconds}s`,

@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { formatSettings } from "../../../pg/instance/config/syntax.ts";
 import { parseLsn, present, removeIfExists, sendSignal } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import { giveToNodes, runAsNodeUser } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, runAsNodeUser } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import { pidsInDirectory, type WireAddress, type WireConnection } from "../../kits/postgres/mod.ts";
 import { noteSharedMemory } from "../../kits/postgres/shared_memory.ts";
@@ -37,7 +37,7 @@ export class ByHand implements Contender {
 
   static async start({ members, parameters, dir }: Setup): Promise<ByHand> {
     const root = await Deno.realPath(await Deno.makeTempDir({ prefix: "pgraft-floor-", ...dir && { dir } }));
-    await giveToNodes(root);
+    await chownToNodeUser(root);
     const made = new ByHand(root, members);
     const { dataDir } = made.#primary;
     await runAsNodeUser(findProgram("initdb"), "-D", dataDir, "-U", "postgres", "-A", "trust", "--data-checksums");

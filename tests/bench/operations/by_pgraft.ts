@@ -46,7 +46,7 @@ export class ByPgraft implements Contender {
   }
 
   async primaryPort(): Promise<number> {
-    this.#primary = (await this.cluster.opened(0, LONG_MS)).primary;
+    this.#primary = (await this.cluster.untilWritable(0, LONG_MS)).primary;
     return this.#primary.port;
   }
 

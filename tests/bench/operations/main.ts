@@ -279,7 +279,7 @@ async function switchOverInCrowd(pgraft: ByPgraft, sessions: number): Promise<Sp
 }
 
 async function measureIdle({ cluster }: ByPgraft): Promise<string> {
-  await cluster.lead((await cluster.settled()).primary.agent);
+  await cluster.transferLeadership((await cluster.settled()).primary.agent);
   await pass(IDLE.settleSeconds);
   const pids = cluster.nodes.map(({ agent }) => agent.process().pid);
   const before = await readUsage(pids);

@@ -6,7 +6,7 @@ export const HOST = "127.0.0.1";
 export const LONG_MS = 1_800_000;
 
 export function connectAt(port: number, database = "postgres"): Promise<WireConnection> {
-  return connectPostgres({ place: { host: HOST, port }, database, timeoutMs: 60_000 });
+  return connectPostgres({ address: { host: HOST, port }, database, timeoutMs: 60_000 });
 }
 
 /** Returns the first value of a query; null if the server refuses. */

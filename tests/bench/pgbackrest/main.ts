@@ -8,7 +8,7 @@ import { parseArgs } from "@std/cli";
 import { setTimeout as delay } from "node:timers/promises";
 import { numbersBetween } from "../../../base/mod.ts";
 import { print, printText } from "../../kits/base/print.ts";
-import { makeTestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { createTestRepository, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { configurePgBackRest } from "../../kits/postgres/pgbackrest_kit.ts";
@@ -66,7 +66,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   if (given.help) return printText(USAGE);
   await using stack = new AsyncDisposableStack();
   const command = await commandOrBundle(undefined, stack);
-  const repository = stack.use(await makeTestTarget());
+  const repository = stack.use(await createTestRepository());
   const flags = { ...repository.flags, "backup-test-interval": "0" };
   const cluster = stack.use(await startPgCluster({ size: 1, areServices: true, command, flags }));
   const measured = compare(cluster, repository.root, Number(given.mb ?? 3000), Number(given.rounds ?? 3));

@@ -140,7 +140,7 @@ async function untilWarm(cluster: PgCluster, standbys: readonly Server[], dataSe
 /** The median replay lag of the standbys, while `work` runs. */
 async function measureReplayLag(primary: Server, work: Promise<unknown>): Promise<number> {
   const sql = "select 1000 * extract(epoch from replay_lag) from pg_stat_replication where replay_lag is not null";
-  using connection = await connectPostgres({ place: { host: "127.0.0.1", port: primary.port } });
+  using connection = await connectPostgres({ address: { host: "127.0.0.1", port: primary.port } });
   const lags: number[] = [];
   const done = work.then(() => true);
   while (!await Promise.race([done, delay(POLL_MS, false)])) {

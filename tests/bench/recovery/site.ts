@@ -58,7 +58,7 @@ export async function startPgraftSite(
       ssl: { rejectUnauthorized: false },
     })),
     settled: async () => (await cluster.settled(STATEMENT_TIMEOUT_MS)).primary,
-    switchover: async () => okValue(await post((await cluster.opened()).primary, "/v1/switchover", {})),
+    switchover: async () => okValue(await post((await cluster.untilWritable()).primary, "/v1/switchover", {})),
     async restartPostgres({ port }): Promise<void> {
       for (const node of cluster.nodes) if (node.port === port) await completeMemberTask(cluster, node, "restart");
     },
@@ -86,7 +86,7 @@ export async function startPatroniSite(stack: AsyncDisposableStack, scale: numbe
 
 /** Runs a statement as the superuser, and returns its first column. */
 export async function queryServer({ port }: Server, sql: string): Promise<string[]> {
-  using connection = await connectPostgres({ place: { host: HOST, port } });
+  using connection = await connectPostgres({ address: { host: HOST, port } });
   return (await connection.query(sql, STATEMENT_TIMEOUT_MS)).rows.map(([value]) => value ?? "");
 }
 

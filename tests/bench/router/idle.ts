@@ -32,7 +32,7 @@ export async function measureIdle(count: number): Promise<void> {
   });
   const port = await until(() => Number(host.output().trim()) || null, {
     what: "the router listens",
-    vain: () => host.status() ? new Error(host.output()) : null,
+    abortIf: () => host.status() ? new Error(host.output()) : null,
   });
   try {
     await connectAll(port, BATCH, held);

@@ -46,7 +46,7 @@ server_tls_ca_file = ${await show("ssl_ca_file")}
   const process = startProcess({ name: "PgBouncer", command: "setsid", args });
   await until(() => process.output().includes("process up") || null, {
     what: "PgBouncer listens",
-    vain: () => process.status() && new Error(process.output()),
+    abortIf: () => process.status() && new Error(process.output()),
   });
   return process;
 }

@@ -77,7 +77,7 @@ function* attacks(): Generator<readonly [name: string, attack: Attack]> {
 }
 
 async function measure(cluster: PgCluster, seconds: number): Promise<void> {
-  using bystander = await connectPostgres({ place: writersOf(cluster.node(1)), user: "app" });
+  using bystander = await connectPostgres({ address: writersOf(cluster.node(1)), user: "app" });
   printText(tableHead(COLUMNS));
   for (const [name, attack] of attacks()) {
     const endMs = performance.now() + seconds * 1000;

@@ -8,8 +8,8 @@ import { parseArgs } from "@std/cli";
 import { join } from "node:path";
 import { removeIfExists } from "../../../base/mod.ts";
 import { print, printText } from "../../kits/base/print.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
-import { giveToNodes } from "../../kits/nodes/mod.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
+import { chownToNodeUser } from "../../kits/nodes/mod.ts";
 import { ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { type PgCluster, startLedger, startPgCluster } from "../../kits/postgres/mod.ts";
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
@@ -30,7 +30,7 @@ async function bareUpgradeMs(cluster: PgCluster): Promise<number> {
   const { primary } = await cluster.settled();
   const cwd = join(cluster.root, "bare");
   await Deno.mkdir(cwd);
-  await giveToNodes(cwd);
+  await chownToNodeUser(cwd);
   const run = async (dir: string, line: string): Promise<void> => {
     const [name = "", ...args] = line.split(" ");
     const { success, stdout, stderr } = await new Deno.Command(join(dir, name), {
@@ -65,7 +65,7 @@ async function pauseMs(cluster: PgCluster, rate: string): Promise<number> {
   const output = load.output();
   await using ledger = startLedger({ hosts: cluster.routers(), writers: 1, everyMs: 10, statementMs: UPGRADE_WAIT_MS });
   try {
-    printText(await runBesideNode(primary.agent, upgradeBlock("major")));
+    printText(await runShellOnNode(primary.agent, upgradeBlock("major")));
     await ledger.untilAcknowledged(1);
   } finally {
     load.kill("SIGTERM");

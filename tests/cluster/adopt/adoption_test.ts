@@ -31,7 +31,7 @@ async function createExistingDatabase(dataDir: string): Promise<void> {
   await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "promote");
 
   {
-    using boss = await connectPostgres({ place: { socket: join(dataDir, ".s.PGSQL.1") }, user: "boss" });
+    using boss = await connectPostgres({ address: { socket: join(dataDir, ".s.PGSQL.1") }, user: "boss" });
     await boss.query(`create tablespace space location '${space}'`);
     await boss.query("create table kept (id int) tablespace space; insert into kept values (7)");
   }
@@ -41,7 +41,7 @@ async function createExistingDatabase(dataDir: string): Promise<void> {
 /** Returns the row and `work_mem`. Retries, because a server accepts connections a moment after it is reported. */
 async function readRowAndWorkMem({ id, port }: PgNode): Promise<unknown> {
   return await until(async () => {
-    using boss = await connectPostgres({ place: { host: "127.0.0.1", port }, user: "boss" });
+    using boss = await connectPostgres({ address: { host: "127.0.0.1", port }, user: "boss" });
     const { rows } = await boss.query(
       "select (select string_agg(id::text, ',') from kept), current_setting('work_mem')",
     );
@@ -81,7 +81,7 @@ Deno.test("an existing database becomes the first primary, even if its node is k
 
     // The data and the settings survive a failover from the first epoch.
     await adopter.kill();
-    const { primary: next } = await cluster.opened(1);
+    const { primary: next } = await cluster.untilWritable(1);
     assertEquals(await readRowAndWorkMem(next), [["7", "7MB"]]);
     adopter.restart();
     await cluster.settled();

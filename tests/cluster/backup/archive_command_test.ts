@@ -12,10 +12,10 @@ import { historyFileName, segmentOfName, walSegmentName } from "../../../pg/inst
 import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   finishSegments,
-  makeTestTarget,
   onPrimary,
-  type TestTarget,
+  type TestRepository,
   untilRestorable,
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
@@ -152,7 +152,7 @@ async function switchOver({ cluster }: Scene, to?: PgNode): Promise<void> {
 async function killPrimary({ cluster }: Scene): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   await primary.kill();
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
   primary.restart();
   await cluster.settled();
 }
@@ -195,7 +195,7 @@ async function assertHasLedger({ ledger }: Scene, session: WireConnection): Prom
 /** Starts a cluster with `command` as its `archive_command`, and runs the steps until one fails. */
 async function runSteps(
   t: Deno.TestContext,
-  { root, flags }: Pick<TestTarget, "root" | "flags">,
+  { root, flags }: Pick<TestRepository, "root" | "flags">,
   command: string,
   steps: readonly Step[],
 ): Promise<void> {
@@ -260,11 +260,11 @@ const PRIMARY_CHANGES: readonly Step[] = [
   }],
   ["a hanging command does not delay a failover", async (scene) => {
     const [primary, pid] = await untilHanging(scene, "hangs");
-    const { epoch } = await scene.cluster.opened();
+    const { epoch } = await scene.cluster.untilWritable();
 
     await printDowntime(scene, "Crash of the postmaster, command hangs", () => {
       primary.killPostmaster();
-      return scene.cluster.opened(epoch);
+      return scene.cluster.untilWritable(epoch);
     });
     await scene.cluster.settled();
 
@@ -279,7 +279,7 @@ Deno.test({
   }`,
   ignore: !HAS_PGBACKREST,
 }, async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const { root } = repository;
   const tool = await configurePgBackRest(root);
   await runSteps(t, { root, flags: {} }, tool.archiveCommand, [
@@ -335,7 +335,7 @@ async function keepsWalWhileCommandFails(scene: Scene): Promise<void> {
   await untilFullyArchived(scene);
 }
 
-async function keepsWalWhileRepositoryIsBlocked(scene: Scene, repository: TestTarget): Promise<void> {
+async function keepsWalWhileRepositoryIsBlocked(scene: Scene, repository: TestRepository): Promise<void> {
   const { cluster } = scene;
   await repository.setBlocked(true);
   await untilRecycled(scene, await currentSegment(cluster), () => Promise.resolve(cluster.nodes));
@@ -349,7 +349,7 @@ async function keepsWalWhileRepositoryIsBlocked(scene: Scene, repository: TestTa
 }
 
 Deno.test("an archive_command that rejects duplicates, alongside a pgraft repository", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const [repo, copy] = [join(repository.root, "repo"), join(repository.root, "copy")];
   await runAsNodeUser("mkdir", repo);
   const command = `test ! -f ${repo}/%f && cp %p ${repo}/$$ && mv ${repo}/$$ ${repo}/%f`;

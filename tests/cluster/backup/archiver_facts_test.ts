@@ -2,12 +2,12 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { queryServer } from "../../../server/health/measure/server_facts.ts";
 import { withInspectQuery } from "../../../server/postgres/inspect.ts";
-import { LIMIT_MS, PROGRAMS, STANDALONE, untilInstance, withKit } from "../../kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, PROGRAMS, STANDALONE, waitUntil, withInstances } from "../../kits/pg/instance/instance_kit.ts";
 
 const HOUR_MS = 3_600_000;
 
 Deno.test("an archive_command that is not found counts as failing, though pg_stat_archiver shows no failure", () =>
-  withKit(async (kit) => {
+  withInstances(async (kit) => {
     const command = join(kit.root, "push");
     const { instance } = await kit.make("a", {
       parameters: new Map([["archive_mode", "on"], ["archive_command", command]]),
@@ -37,5 +37,5 @@ Deno.test("an archive_command that is not found counts as failing, though pg_sta
 
     // Installing the command ends the failure.
     await Deno.symlink("/bin/true", command);
-    await untilInstance("archiving works", async () => !await isFailing());
+    await waitUntil("archiving works", async () => !await isFailing());
   }));

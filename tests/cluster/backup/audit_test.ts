@@ -8,18 +8,18 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, pathExists, present } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   finishSegments,
   flagsOfNode,
   listWalKeys,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
-  type TestTarget,
+  type TestRepository,
   untilBackups,
   untilRestorable,
   withPreview,
@@ -37,7 +37,7 @@ const FAST_AUDITS = { "backup-audit-interval": "2s", "backup-test-interval": "0"
 const IDLE_ROUNDS = 5;
 
 /** Returns the directory of the cluster's current archive. */
-async function archiveOf(cluster: PgCluster, repository: TestTarget): Promise<string> {
+async function archiveOf(cluster: PgCluster, repository: TestRepository): Promise<string> {
   return join(repository.path, present((await untilRestorable(cluster)).archive, "an archive").id);
 }
 
@@ -55,7 +55,7 @@ async function uploadsNothingWhileIdle(cluster: PgCluster): Promise<void> {
   assert((await untilRestorable(cluster)).archive?.lsn !== before);
 }
 
-async function reuploadsLostObjects(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function reuploadsLostObjects(cluster: PgCluster, repository: TestRepository): Promise<void> {
   const root = await archiveOf(cluster, repository);
   await finishSegments(cluster, 1);
   await untilRestorable(cluster);
@@ -83,14 +83,14 @@ async function reuploadsLostObjects(cluster: PgCluster, repository: TestTarget):
 }
 
 async function keepsABackup(cluster: PgCluster): Promise<void> {
-  await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#keep"));
+  await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#keep"));
   assertMatch(await runCtl(cluster, "backup list"), BACKUP.listedAsKept);
 
   await runCtl(cluster, "backup keep end-of-year --off");
   assertEquals((await untilRestorable(cluster)).backups.at(-1)?.is_kept, false);
 }
 
-async function takesFullBackupAfterLostPart(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function takesFullBackupAfterLostPart(cluster: PgCluster, repository: TestRepository): Promise<void> {
   const [first] = (await untilRestorable(cluster)).backups;
   // The parts of a base backup are numbered from 00000000.
   await Deno.remove(join(await archiveOf(cluster, repository), `base/${first?.id}/00000000`));
@@ -104,7 +104,7 @@ async function takesFullBackupAfterLostPart(cluster: PgCluster, repository: Test
   await untilBackups(cluster, "the warning clears", (now) => now.warnings.length === 0);
 }
 
-async function findsADamagedPart(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function findsADamagedPart(cluster: PgCluster, repository: TestRepository): Promise<void> {
   const { id } = present((await untilRestorable(cluster)).backups.at(-1), "a backup");
   await Deno.writeTextFile(join(await archiveOf(cluster, repository), `base/${id}/00000001`), "rot");
 
@@ -194,7 +194,7 @@ async function marksABackupWithACorruptPage(cluster: PgCluster): Promise<void> {
 }
 
 Deno.test("the backup status reflects the contents of the repository", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...FAST_AUDITS } }, async (cluster) => {
     await untilRestorable(cluster);
     await t.step(
@@ -221,7 +221,7 @@ Deno.test("the backup status reflects the contents of the repository", async (t)
 });
 
 Deno.test("a restore fails at a corrupted WAL object only if it needs it, and --allow-short stops before it", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ flags, size: 1 }, async (cluster) => {
     await untilRestorable(cluster);

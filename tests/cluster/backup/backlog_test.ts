@@ -2,19 +2,19 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { BACKLOG_DIRECTORY } from "../../../server/platform/state/data_directory.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
-import { finishSegments, makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
+import { createTestRepository, finishSegments, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 
 const SEGMENTS = 8;
 
 Deno.test("unarchived WAL survives the loss of its copies on another disk", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await using stack = new AsyncDisposableStack();
   // A backlog on another file system holds copies of the segments, not hard links.
   const otherDisk = await Deno.makeTempDir({ dir: repository.root.startsWith("/dev/shm") ? "/var/tmp" : "/dev/shm" });
   stack.defer(() => Deno.remove(otherDisk, { recursive: true }));
-  await giveToNodes(otherDisk);
+  await chownToNodeUser(otherDisk);
   const flags = { ...repository.flags, "backup-test-interval": "0" };
 
   await withPgCluster({ size: 1, flags, parameters: { wal_keep_size: "0" } }, async (cluster) => {

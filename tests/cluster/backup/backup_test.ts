@@ -2,17 +2,17 @@ import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { dirname } from "node:path";
 import { pathExists, present } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { handOutSecret } from "../../kits/nodes/recover_kit.ts";
 import { until } from "../../kits/nodes/until.ts";
 import {
   assertHasRows,
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
-  type TestTarget,
+  type TestRepository,
   untilBackups,
   untilRestorable,
   withPreview,
@@ -51,7 +51,7 @@ async function recoversDroppedTable(cluster: PgCluster): Promise<void> {
       "-h db1 -p 7432": `-h 127.0.0.1 -p ${node.router.readWrite}`,
       shop: "postgres",
     });
-    await runBesideNode(node.agent, `PATH=${dirname(findProgram("pg_dump"))}:$PATH\n${copyBack}`);
+    await runShellOnNode(node.agent, `PATH=${dirname(findProgram("pg_dump"))}:$PATH\n${copyBack}`);
   });
 
   assertEquals(await onPrimary(cluster, "select count(*) from orders"), "7");
@@ -87,12 +87,12 @@ async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
   );
   assertMatch(jobs.at(-1)?.text ?? "", /\d{4} page checksums were verified/);
   assertMatch(
-    await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#list")),
+    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#list")),
     /Restorable to .* ago, tested .* ago[^]* full /,
   );
 }
 
-async function distrustsAReplacedKey(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function distrustsAReplacedKey(cluster: PgCluster, repository: TestRepository): Promise<void> {
   const { backups } = await untilRestorable(cluster);
   const [retiredKey] = await untilKeys(cluster, 1);
 
@@ -114,7 +114,7 @@ async function distrustsAReplacedKey(cluster: PgCluster, repository: TestTarget)
 }
 
 /** Follows docs/runbooks/point-in-time-recovery.md on the same machines. */
-async function restoresInPlace(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function restoresInPlace(cluster: PgCluster, repository: TestRepository): Promise<void> {
   await runCtl(cluster, "config set work_mem=7MB");
   await runBackupCtl(cluster, "create");
   const { backup_key: key } = await untilRestorable(cluster);
@@ -159,7 +159,7 @@ async function restoresInPlace(cluster: PgCluster, repository: TestTarget): Prom
 }
 
 Deno.test("a cluster with a backup repository", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags } }, (cluster) =>
     runSteps(t, cluster, [
       ["takes and tests its first backup automatically", testsItsFirstBackup],

@@ -14,12 +14,12 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { type ManagedProcess, NODE_LAUNCHER, PGRAFT_IN_SHELL, startProcess, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
-  type TestTarget,
+  type TestRepository,
   untilBackups,
   untilRestorable,
   withPreview,
@@ -85,7 +85,7 @@ class Copy implements AsyncDisposable {
   /** Uses the copy's own sockets. The paths that its nodes report lead to the original from here. */
   query(sql: string): Promise<string> {
     return Promise.any(this.nodes.map(async ({ agent, port }) => {
-      using session = await connectPostgres({ place: { socket: `${agent.directory}c/run/.s.PGSQL.${port}` } });
+      using session = await connectPostgres({ address: { socket: `${agent.directory}c/run/.s.PGSQL.${port}` } });
       return `rows: ${(await session.query(sql)).rows}`;
     }));
   }
@@ -116,10 +116,10 @@ class Copy implements AsyncDisposable {
 
 /** Returns a test body that runs with a live cluster, which has a first backup and the empty table `real`. */
 function withLiveCluster(
-  run: (cluster: PgCluster, repository: TestTarget) => Promise<void>,
+  run: (cluster: PgCluster, repository: TestRepository) => Promise<void>,
 ): () => Promise<void> {
   return async () => {
-    await using repository = await makeTestTarget();
+    await using repository = await createTestRepository();
     const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
     await withPgCluster({ flags, parameters: { dynamic_shared_memory_type: "sysv" } }, async (cluster) => {
       await onPrimary(cluster, "create table real (n int)");
@@ -157,7 +157,7 @@ async function archiveId(cluster: PgCluster): Promise<string> {
   return present((await untilRestorable(cluster)).archive, "the archive").id;
 }
 
-async function untilNextClaim({ path }: TestTarget, archive: string): Promise<void> {
+async function untilNextClaim({ path }: TestRepository, archive: string): Promise<void> {
   const count = async (): Promise<number> => (await listNames(join(path, archive, "claims"))).length;
   const before = await count();
   await until(async () => await count() > before || null, { what: "the claim is renewed", timeoutMs: BACKUP_WAIT_MS });

@@ -10,8 +10,8 @@ import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, type InitShell, openInitShell } from "../../kits/nodes/init_kit.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
-import { BACKUP_WAIT_MS, makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
+import { BACKUP_WAIT_MS, createTestRepository } from "../../kits/postgres/backup_kit.ts";
 import { findProgram, needing } from "../../kits/programs.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 import { followBackupGuide } from "./guide.ts";
@@ -26,7 +26,7 @@ interface ShellHelpers {
 }
 
 function helpersOf({ run, failure }: InitShell): ShellHelpers {
-  const limits = { timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 2000, vain: failure };
+  const limits = { timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 2000, abortIf: failure };
   return {
     ctl: (node, args) => run(`pgraft ctl --config ${node.config} ${args}`),
     eventually: (what, probe, pattern = /^/) =>
@@ -35,7 +35,7 @@ function helpersOf({ run, failure }: InitShell): ShellHelpers {
 }
 
 Deno.test("a cluster created by init is restored from the repository and the key alone", async (t) => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   await using shell = await openInitShell();
   const { run, serve, machine, root } = shell;
   const [old, first, second, third] = [machine("old"), machine("a"), machine("b"), machine("c")];
@@ -177,7 +177,7 @@ Deno.test("a cluster created by init is restored from the repository and the key
 });
 
 Deno.test(needing("the backup guide works on a cluster created by init", "minio"), async (t) => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   await using s3 = await startS3Server();
   await using shell = await openInitShell();
   const { root } = target;
@@ -210,7 +210,7 @@ Deno.test(needing("the backup guide works on a cluster created by init", "minio"
       return (await shell.run(`${variables}\n${localized(script)}`)).trim();
     },
     async elsewhere(script): Promise<string> {
-      await giveToNodes(join(root, "backup_keys"));
+      await chownToNodeUser(join(root, "backup_keys"));
       return await runWithoutNode(
         target,
         `unset PGRAFT_BACKUP_REPOSITORY PGRAFT_BACKUP_KEY_FILE\n${localized(script)}`,

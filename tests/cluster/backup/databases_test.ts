@@ -1,10 +1,10 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   startWithNodeFlags,
   untilBackups,
@@ -14,7 +14,7 @@ import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 
 Deno.test("database-level file operations never corrupt a backup silently", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...repository.encryptedFlags, "backup-test-interval": "0", "backup-max-rate": "8MB" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     const { primary } = await cluster.settled();
@@ -22,7 +22,7 @@ Deno.test("database-level file operations never corrupt a backup silently", asyn
 
     const space = join(repository.root, "space");
     await Deno.mkdir(space);
-    await giveToNodes(space);
+    await chownToNodeUser(space);
     await onPrimary(
       cluster,
       `create tablespace space location '${space}'`,

@@ -13,11 +13,11 @@ import { until } from "../../kits/nodes/mod.ts";
 import { FormatReader } from "../../kits/pg/archive/format_reader.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   listWalKeys,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
-  type TestTarget,
+  type TestRepository,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -52,7 +52,7 @@ async function fillArchive(cluster: PgCluster, space: string): Promise<RecoveryT
   const { primary, epoch } = await cluster.settled();
   await primary.kill();
   primary.restart();
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
 
   const fourAtMs = await onPrimary(
     cluster,
@@ -71,7 +71,7 @@ async function fillArchive(cluster: PgCluster, space: string): Promise<RecoveryT
 }
 
 /** Runs a script that starts PostgreSQL on `copy`, and returns the rows once it takes writes. Then removes the copy. */
-async function rowsAfter(repository: TestTarget, script: string): Promise<string> {
+async function rowsAfter(repository: TestRepository, script: string): Promise<string> {
   try {
     await runWithoutNode(repository, script);
     return await until(async () => {
@@ -87,7 +87,7 @@ async function rowsAfter(repository: TestTarget, script: string): Promise<string
 }
 
 Deno.test("stock PostgreSQL recovers an archive with only the repository and the key", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const { root } = repository;
   const space = join(root, "space");
   await Deno.mkdir(space);

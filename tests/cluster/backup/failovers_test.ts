@@ -9,11 +9,11 @@ import type { NodeConfig } from "../../../server/platform/config/node_config.ts"
 import {
   assertHasRows,
   assertLedgerAt,
+  createTestRepository,
   currentLedgerTime,
   finishSegments,
   type LedgerTime,
-  makeTestTarget,
-  type TestTarget,
+  type TestRepository,
   untilRestorable,
   withPreview,
   withRestoredCluster,
@@ -34,7 +34,7 @@ const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
 ];
 
 /** Has pg_waldump verify each archived record's checksum and back link. Returns the number of records. */
-async function countRecords({ root, path }: TestTarget): Promise<number> {
+async function countRecords({ root, path }: TestRepository): Promise<number> {
   using access = await accessRepository(path, {} as NodeConfig["backup"], new AbortController().signal);
   const { backup, wal, stretch: { endLsn } } = (await findRestorePlan(access, [], {
     oldKeys: false,
@@ -73,7 +73,7 @@ async function countRecords({ root, path }: TestTarget): Promise<number> {
 }
 
 Deno.test(`the archive is complete after ${FAILOVERS} failovers, 8 in 20 of them while the repository is blocked`, async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...repository.flags, "backup-test-interval": "0" };
   const rows = await withPgCluster({
     flags,
@@ -95,7 +95,7 @@ Deno.test(`the archive is complete after ${FAILOVERS} failovers, 8 in 20 of them
       const { primary, epoch } = await cluster.settled();
       await present(FAULTS[round % FAULTS.length], "a fault")(primary);
       if (round % 7 === 2) times.push(currentLedgerTime());
-      await cluster.opened(epoch);
+      await cluster.untilWritable(epoch);
 
       primary.thaw();
       if (primary.agent.process().status() !== null) primary.restart();

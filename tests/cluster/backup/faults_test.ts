@@ -7,15 +7,15 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { basename, join } from "node:path";
 import { listNames, parseLsn, present } from "../../../base/mod.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   finishSegments,
   listWalKeys,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
-  type TestTarget,
+  type TestRepository,
   untilBackups,
   untilRestorable,
   withPreview,
@@ -30,10 +30,10 @@ const wrongChecksumMessage = (file: string): RegExp => new RegExp(`Block 0 of ${
 
 const SEGMENT_BYTES = 16 << 20;
 
-type Step = (cluster: PgCluster, repository: TestTarget) => Promise<void>;
+type Step = (cluster: PgCluster, repository: TestRepository) => Promise<void>;
 
 /** Returns a path within the cluster's current archive. */
-async function folderOf(cluster: PgCluster, { path }: TestTarget, ...names: string[]): Promise<string> {
+async function folderOf(cluster: PgCluster, { path }: TestRepository, ...names: string[]): Promise<string> {
   return join(path, present((await untilRestorable(cluster)).archive, "an archive").id, ...names);
 }
 
@@ -50,7 +50,7 @@ async function previewValue(cluster: PgCluster, args: string, query: string): Pr
 /** Starts a backup, interrupts it once it has stored a part, and waits until it has failed and its parts are removed. */
 async function interruptBackup(
   cluster: PgCluster,
-  repository: TestTarget,
+  repository: TestRepository,
   interrupt: () => Promise<unknown>,
 ): Promise<void> {
   const base = await folderOf(cluster, repository, "base");
@@ -173,7 +173,7 @@ const STEPS: Readonly<Record<string, Step>> = {
 };
 
 Deno.test("backups under faults", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = {
     ...repository.flags,
     "backup-test-interval": "0",
@@ -195,11 +195,11 @@ Deno.test("backups under faults", async (t) => {
 });
 
 Deno.test("a restore leaves a running node's tablespace alone, and handles a database that rejects UTF-8 clients", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const options = { size: 1, extension: true, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
   const space = join(repository.root, "space");
   await Deno.mkdir(space);
-  await giveToNodes(space);
+  await chownToNodeUser(space);
 
   await withPgCluster(options, async (cluster) => {
     await untilRestorable(cluster);
@@ -244,7 +244,7 @@ Deno.test("a restore leaves a running node's tablespace alone, and handles a dat
 });
 
 Deno.test("a restore replays prepared transactions and replication origins that exceed the backup's settings", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await withPgCluster({ size: 1, flags: { ...repository.flags, "backup-test-interval": "0" } }, async (cluster) => {
     await untilRestorable(cluster);
 
@@ -270,7 +270,7 @@ Deno.test("a restore replays prepared transactions and replication origins that 
 });
 
 Deno.test("a missing preloaded library fails the restore test and health, but marks no backup", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await withPgCluster({ size: 1, flags: { ...repository.flags, "backup-test-interval": "0" } }, async (cluster) => {
     await untilRestorable(cluster);
 

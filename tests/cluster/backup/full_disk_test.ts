@@ -12,9 +12,9 @@ import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   finishSegments,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
@@ -175,7 +175,7 @@ async function restoresAnAbandonedTimeline(cluster: PgCluster, largeDisk: string
 }
 
 Deno.test({ name: "backups with full disks and abandoned timelines (needs root)", ignore: !CAN_MOUNT }, async (t) => {
-  await using largeDisk = await makeTestTarget();
+  await using largeDisk = await createTestRepository();
   await using repository = await mountDisk(REPOSITORY_MB);
   await using scratch = await mountDisk(SCRATCH_MB);
   const flags = {

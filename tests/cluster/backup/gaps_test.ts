@@ -14,11 +14,11 @@ import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import {
+  createTestRepository,
   finishSegments,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
-  type TestTarget,
+  type TestRepository,
   untilBackups,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
@@ -38,13 +38,13 @@ async function loseOthers(cluster: PgCluster, survivor: PgNode): Promise<string>
 
 /** Runs `ctl backup ARGS` on the primary. Works while other nodes are down. */
 async function backupCtl(cluster: PgCluster, args: string): Promise<void> {
-  const api = ctlSocketOf(cluster, (await cluster.opened()).primary.id);
+  const api = ctlSocketOf(cluster, (await cluster.untilWritable()).primary.id);
   const { code, err } = await runMain(["ctl", "--api", api, "backup", ...args.split(" "), "-t", "240"]);
   assertEquals(code, 0, err);
 }
 
 /** Asserts that the cluster has started a new archive without the table `late`, and left the old one intact. */
-async function assertNewArchive(cluster: PgCluster, { path }: TestTarget, before: BackupsJson): Promise<void> {
+async function assertNewArchive(cluster: PgCluster, { path }: TestRepository, before: BackupsJson): Promise<void> {
   const { archive, backups, warnings } = await untilRestorable(cluster);
   assertNotEquals(archive?.id, before.archive?.id);
   assertEquals([archive?.gaps, warnings, backups.map(({ parent }) => parent)], [[], [], [null]]);
@@ -54,7 +54,7 @@ async function assertNewArchive(cluster: PgCluster, { path }: TestTarget, before
 }
 
 Deno.test("after recover, backups that the survivor missed stay in the old archive", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await withPgCluster({ flags: { ...repository.flags, "backup-test-interval": "0" } }, async (cluster) => {
     const [first] = (await untilRestorable(cluster)).backups;
     const survivor = present((await cluster.standbys())[0], "a standby");
@@ -80,7 +80,7 @@ Deno.test("after recover, backups that the survivor missed stay in the old archi
 });
 
 Deno.test("recover refuses when an archive unknown to the survivor exists, even without its key", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await repository.setBlocked(true);
   await withPgCluster({ flags: { ...repository.flags, "backup-test-interval": "0" } }, async (cluster) => {
     const survivor = present((await cluster.standbys())[0], "a standby");
@@ -118,7 +118,7 @@ Deno.test("recover refuses when an archive unknown to the survivor exists, even 
 });
 
 Deno.test("WAL written before the primary was cloned", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ flags, size: 2, witness: true }, async (cluster) => {
     await untilRestorable(cluster);

@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import {
-  makeTestTarget,
+  createTestRepository,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
@@ -10,7 +10,7 @@ import {
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 
 Deno.test("a restore succeeds without the external files that postgresql.conf includes", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const options = { size: 1, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
   await withPgCluster(options, async (cluster) => {
     const { dataDir } = (await cluster.settled()).primary;

@@ -11,18 +11,18 @@ import type { BackupKey } from "../../../pg/backup/archive/mod.ts";
 import { slotName } from "../../../pg/cluster/mod.ts";
 import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   finishSegments,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
-  type TestTarget,
+  type TestRepository,
   untilBackups,
   untilRestorable,
   withPreview,
@@ -39,7 +39,7 @@ const signedWithUnknownKeyMessage = (backup: string): RegExp => new RegExp(`${ba
 /** Asserts that a test restore fails and names the forged object. Returns its error output. */
 async function verifyForged(
   cluster: PgCluster,
-  repository: TestTarget,
+  repository: TestRepository,
   kind: ForgedKind,
   key: BackupKey,
 ): Promise<string> {
@@ -50,7 +50,7 @@ async function verifyForged(
   return err;
 }
 
-async function refusesForgeries(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function refusesForgeries(cluster: PgCluster, repository: TestRepository): Promise<void> {
   await untilRestorable(cluster);
   await finishSegments(cluster, 1);
   for (const kind of ["manifest", "00000000", "wal"] as const) {
@@ -68,13 +68,13 @@ async function refusesForgeries(cluster: PgCluster, repository: TestTarget): Pro
   );
 }
 
-async function rotatesKey(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function rotatesKey(cluster: PgCluster, repository: TestRepository): Promise<void> {
   await onPrimary(cluster, "create table kept as select 7 as id");
   // A backup replaces each one that was forged.
   const backupCount = (await untilRestorable(cluster)).backups.length;
   await runBackupCtl(cluster, "create before");
 
-  await runBesideNode(
+  await runShellOnNode(
     cluster.node(1).agent,
     docBlock("docs/runbooks/rotate-credentials.md#rotate", { rotate: "rotate --yes" }),
   );
@@ -100,18 +100,18 @@ async function rotatesKey(cluster: PgCluster, repository: TestTarget): Promise<v
   });
 }
 
-async function warnsUntilConfirmed(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function warnsUntilConfirmed(cluster: PgCluster, repository: TestRepository): Promise<void> {
   assertEquals(await onPrimary(cluster, "select id from kept"), "7");
   await untilRestorable(cluster);
   assertMatch((await tryCtl(cluster, "health")).out, /backup key confirm/);
 
   assertMatch(
-    await runBesideNode(cluster.node(1).agent, `! pgraft ctl backup key confirm ${repository.keyFile} 2>&1`),
+    await runShellOnNode(cluster.node(1).agent, `! pgraft ctl backup key confirm ${repository.keyFile} 2>&1`),
     /is missing from the copy/,
   );
 
   const [key] = await untilKeys(cluster, 1);
-  await runBesideNode(
+  await runShellOnNode(
     cluster.node(1).agent,
     docBlock("docs/operate/backups.md#confirm", {
       "/var/lib/pgraft": cluster.node(1).agent.directory,
@@ -124,7 +124,7 @@ async function warnsUntilConfirmed(cluster: PgCluster, repository: TestTarget): 
 }
 
 Deno.test("a backup repository with an automatically generated key", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, (cluster) =>
     runSteps(t, cluster, [
@@ -142,7 +142,7 @@ Deno.test("a backup repository with an automatically generated key", async (t) =
   );
 });
 
-async function replaysNothingForged(cluster: PgCluster, repository: TestTarget): Promise<void> {
+async function replaysNothingForged(cluster: PgCluster, repository: TestRepository): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
   await standby.kill();
   await finishSegments(cluster, 3);
@@ -184,14 +184,14 @@ async function keepsItsKey(cluster: PgCluster): Promise<void> {
 
   const { code, text } = await (await localCommandOf(survivor.agent))("recover --lost 2,3 --skip-archive");
   assertEquals(code, 0, text);
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
 
   assertEquals((await untilRestorable(cluster)).backup_key, key);
   assertEquals((await tryCtl(cluster, "backup verify")).code, 0);
 }
 
 Deno.test("a three-node cluster with a backup repository", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = {
     ...LONG_TIMEOUT_FLAGS,
     ...repository.flags,

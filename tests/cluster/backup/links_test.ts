@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertNotEquals, assertStringIncludes } from "@std/assert";
 import { basename, join } from "node:path";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
-  makeTestTarget,
+  createTestRepository,
   onPrimary,
   runBackupCtl,
   untilRestorable,
@@ -34,7 +34,7 @@ async function createDatabase(cluster: PgCluster, name: string): Promise<string>
 }
 
 Deno.test("backups follow symbolic links, and a test restore opens every database", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const options = { size: 1, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
   await withPgCluster(options, async (cluster) => {
     const { primary } = await cluster.settled();
@@ -101,7 +101,7 @@ Deno.test("backups follow symbolic links, and a test restore opens every databas
       const directory = await createDatabase(cluster, "emptied");
       await Deno.remove(directory, { recursive: true });
       await Deno.mkdir(directory);
-      await giveToNodes(directory);
+      await chownToNodeUser(directory);
 
       await runBackupCtl(cluster, "create --full");
       await assertTestFails("emptied");
@@ -129,7 +129,7 @@ Deno.test("backups follow symbolic links, and a test restore opens every databas
 
   await withRestoredCluster(options, "pgraft restore --to latest", async (restored) => {
     await onPrimary(restored, "select 1");
-    using session = await (await restored.opened()).primary.connect("shop");
+    using session = await (await restored.untilWritable()).primary.connect("shop");
     assertEquals((await session.query("table notes")).rows, [["first"], ["second"]]);
   });
 });

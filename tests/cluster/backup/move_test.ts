@@ -9,12 +9,12 @@ import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
-import { giveToNodes, runAsNodeUser } from "../../kits/nodes/mod.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
+import { chownToNodeUser, runAsNodeUser } from "../../kits/nodes/mod.ts";
 import {
+  createTestRepository,
   finishSegments,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
@@ -32,7 +32,7 @@ const NOTES = "select string_agg(word, ' ') from notes";
 
 async function copyAsInGuide(block: string, from: string, to: string): Promise<void> {
   await Deno.mkdir(to, { recursive: true });
-  await giveToNodes(to);
+  await chownToNodeUser(to);
   const replacements = {
     "sudo -u postgres": "RCLONE_CONFIG=/dev/null",
     "/mnt/backups/shop": from,
@@ -47,7 +47,7 @@ function copy(from: string, to: string): Promise<void> {
 
 async function switchTo(cluster: PgCluster, path: string): Promise<void> {
   const script = docBlock("docs/operate/backup-copies.md#move-switch", { "/mnt/new/shop": `${path} --yes` });
-  await runBesideNode(cluster.node(1).agent, script);
+  await runShellOnNode(cluster.node(1).agent, script);
 }
 
 /** Commits a word, and waits until it is archived. */
@@ -109,7 +109,7 @@ async function reportsWhatAnOldCopyLacks(cluster: PgCluster, from: string, to: s
 
   await copyAsInGuide("docs/operate/backup-copies.md#move-rest", from, to);
   await untilRestorable(cluster);
-  await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/backup-copies.md#move-verify"));
+  await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backup-copies.md#move-verify"));
 
   const after = await commitNote(cluster, "back");
   assertEquals([after.health?.problems, after.warnings, after.backups.filter(({ damage }) => damage)], [[], [], []]);
@@ -122,7 +122,7 @@ async function refusesEmptyMountPoint(cluster: PgCluster, path: string): Promise
 
   await Deno.rename(path, `${path}.unmounted`);
   await Deno.mkdir(path);
-  await giveToNodes(path);
+  await chownToNodeUser(path);
 
   await untilBackups(
     cluster,
@@ -151,7 +151,7 @@ async function beginsBesideIncompleteCopy(cluster: PgCluster, from: string, to: 
 }
 
 Deno.test(needing("the archive moves to a copy of its repository", "rclone"), async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const [first, second, third] = [repository.path, join(repository.root, "second"), join(repository.root, "third")];
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 2, flags }, async (cluster) => {
@@ -180,7 +180,7 @@ Deno.test(needing("the archive moves to a copy of its repository", "rclone"), as
 });
 
 Deno.test(needing("a move warns if the old location cannot be marked as ended", "rclone"), async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const to = join(repository.root, "second");
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {

@@ -8,16 +8,16 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { giveToNodes, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   flagsOfNode,
   listWalKeys,
-  makeTestTarget,
   runBackupCtl,
   runWithNodeFlags,
   startWithNodeFlags,
-  type TestTarget,
+  type TestRepository,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -35,7 +35,7 @@ const CLOCK_SLACK_MS = 5;
 interface Scene {
   readonly cluster: PgCluster;
   readonly ledger: Ledger;
-  readonly repository: TestTarget;
+  readonly repository: TestRepository;
   /** The directory behind the remote `vault`. */
   readonly vault: string;
 }
@@ -73,7 +73,7 @@ async function restore(
     return { atMs: null, output };
   }
 
-  using session = await connectPostgres({ place: { socket: join(socketDir, `.s.PGSQL.${port}`) } });
+  using session = await connectPostgres({ address: { socket: join(socketDir, `.s.PGSQL.${port}`) } });
   const restored = new Set((await session.query("select writer || '.' || number from ledger")).rows.flat());
   const pattern = OFFERS_ALLOW_SHORT.test(options)
     ? /with (?:the last commit at|all commits up to) (\S+Z)/
@@ -172,10 +172,10 @@ async function keepsCopyOfUnmountedDirectory(scene: Scene): Promise<void> {
 Deno.test(
   needing("an off-site copy restores to the time that it prints, or reports what is missing", "rclone"),
   async (t) => {
-    await using repository = await makeTestTarget();
+    await using repository = await createTestRepository();
     const vault = join(repository.root, "vault");
     await Deno.mkdir(vault);
-    await giveToNodes(vault);
+    await chownToNodeUser(vault);
     const flags = {
       ...LONG_TIMEOUT_FLAGS,
       ...repository.encryptedFlags,

@@ -3,8 +3,8 @@ import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   runBackupCtl,
   runWithNodeFlags,
   untilBackups,
@@ -24,7 +24,7 @@ const keptInOtherArchiveMessage = (name: string): RegExp => new RegExp(`other ar
 const UNKNOWN_ARCHIVE_FINDING = /backup_unknown_archive/;
 
 Deno.test("a restored cluster with the same name shares the repository with the original", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = {
     ...LONG_TIMEOUT_FLAGS,
     ...repository.encryptedFlags,
@@ -80,7 +80,7 @@ Deno.test("a restored cluster with the same name shares the repository with the 
 });
 
 Deno.test("archive delete names a backup that was kept just before its archive ended", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     const { id } = present((await untilRestorable(cluster)).archive, "an archive");

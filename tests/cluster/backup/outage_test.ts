@@ -6,12 +6,12 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, pause, systemClock } from "../../../base/mod.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   finishSegments,
   listWalKeys,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
@@ -36,7 +36,7 @@ async function assertFilled(cluster: PgCluster): Promise<void> {
 }
 
 Deno.test("a backup and a restore both survive a one-minute S3 outage", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await using s3 = await startS3Server();
   const credentials = await writeS3Credentials(s3, repository.root);
   const flags = {
@@ -78,7 +78,7 @@ Deno.test("a backup and a restore both survive a one-minute S3 outage", async ()
       until(() => pattern.exec(restore.output()), {
         what: `the restore prints ${pattern}`,
         timeoutMs: BACKUP_WAIT_MS,
-        vain: () => restore.status() && new Error(restore.output()),
+        abortIf: () => restore.status() && new Error(restore.output()),
       });
 
     await untilPrinted(UNPACKING);
@@ -90,11 +90,11 @@ Deno.test("a backup and a restore both survive a one-minute S3 outage", async ()
 });
 
 Deno.test("a failed restore resumes where it stopped, both in the base backup and in the WAL", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const options = { size: 1, flags: { ...repository.encryptedFlags, ...FLAGS }, readyTimeoutMs: BACKUP_WAIT_MS };
   const space = join(repository.root, "space");
   await Deno.mkdir(space, { mode: 0o700 });
-  await giveToNodes(space);
+  await chownToNodeUser(space);
 
   // Archive a base backup, followed by WAL that creates a tablespace and ends with the table `late`.
   const { backupDir, archiveDir } = await withPgCluster(options, async (cluster) => {

@@ -14,9 +14,9 @@ import { print } from "../../kits/base/print.ts";
 import { RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
-  makeTestTarget,
+  createTestRepository,
   runBackupCtl,
-  type TestTarget,
+  type TestRepository,
   untilBackups,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
@@ -41,7 +41,7 @@ function defineRemote(options: Record<string, string>): Disposable {
 }
 
 /** Serves a directory by SFTP, as the remote `vault`. */
-async function serveSftp({ root, path }: TestTarget, port: number): Promise<AsyncDisposable> {
+async function serveSftp({ root, path }: TestRepository, port: number): Promise<AsyncDisposable> {
   await using stack = new AsyncDisposableStack();
   const server = stack.use(startProcess({
     name: "sftp",
@@ -74,7 +74,7 @@ function findDaemons(parent = Deno.pid): number[] {
 }
 
 Deno.test("an SFTP server works as a backup repository", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const [port = 0] = allocatePorts(1);
 
   // Leave a draft of an upload that was abandoned long ago.
@@ -138,14 +138,14 @@ Deno.test("`RcloneStore` reports an unknown remote and a missing rclone", async 
 
   // Use a PATH that has the helper programs, but not rclone.
   const path = Deno.env.get("PATH") ?? "";
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   for (const name of ["rm", "nice"]) await Deno.symlink(`/usr/bin/${name}`, join(repository.path, name));
   Deno.env.set("PATH", repository.path);
   await assertRejects(() => store.read("x"), Error, "is not installed").finally(() => Deno.env.set("PATH", path));
 });
 
 Deno.test("a cluster backs up over SFTP, and rclone exits when its node is killed", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await using _server = await serveSftp(repository, allocatePorts(1)[0] ?? 0);
   const flags = { ...repository.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
   const command = ["env", `TMPDIR=${repository.root}`, Deno.execPath(), ...RUN_PGRAFT];
@@ -153,7 +153,7 @@ Deno.test("a cluster backs up over SFTP, and rclone exits when its node is kille
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "verify");
 
-    const { pid } = (await cluster.opened()).primary.agent.process();
+    const { pid } = (await cluster.untilWritable()).primary.agent.process();
     const daemons = findDaemons(pid);
     // Each daemon has a child that removes its temporary folder, which is that child's fifth argument.
     const folders = listPids().filter((child) => daemons.includes(readProcessStat(child)?.parent ?? 0))
@@ -168,12 +168,12 @@ Deno.test("a cluster backs up over SFTP, and rclone exits when its node is kille
 });
 
 Deno.test("a hostile repository can neither run a program through a file name nor exhaust memory through a file size", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await using _server = await serveSftp(repository, allocatePorts(1)[0] ?? 0);
   const flags = { ...repository.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     const { archive } = await untilRestorable(cluster);
-    const { agent } = (await cluster.opened()).primary;
+    const { agent } = (await cluster.untilWritable()).primary;
     const residentBytes = async (): Promise<number> =>
       (await readUsage([agent.process().pid]))[0]?.residentBytes ?? NaN;
     const before = await residentBytes();

@@ -12,11 +12,11 @@ import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runWithNodeFlags,
-  type TestTarget,
+  type TestRepository,
   untilRestorable,
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
@@ -48,9 +48,9 @@ async function loseAllButLaggingStandby(cluster: PgCluster, failovers: number): 
   await survivor.kill();
   await onPrimary(cluster, `insert into kept select generate_series(1, ${ROWS / 2})`);
   for (const _ of numbersBetween(0, failovers)) {
-    const { primary, epoch } = await cluster.opened();
+    const { primary, epoch } = await cluster.untilWritable();
     primary.killPostmaster();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
   }
   await onPrimary(cluster, `insert into kept select generate_series(1, ${ROWS / 2})`);
   const committedAt = new Date().toISOString();
@@ -101,13 +101,13 @@ async function ctlOn(cluster: PgCluster, id: number, line: string): Promise<stri
   return out;
 }
 
-function flagsOf(repository: TestTarget): Record<string, string> {
+function flagsOf(repository: TestRepository): Record<string, string> {
   return { ...repository.flags, "backup-test-interval": "0" };
 }
 
 for (const failovers of [0, 2]) {
   Deno.test(`recover refuses while the archive is ahead, with ${failovers} failovers in between`, async () => {
-    await using repository = await makeTestTarget();
+    await using repository = await createTestRepository();
     await withPgCluster({ flags: flagsOf(repository) }, async (cluster) => {
       const commands = await Promise.all(cluster.nodes.map(({ agent }) => localCommandOf(agent)));
       const disaster = await loseAllButLaggingStandby(cluster, failovers);
@@ -151,7 +151,7 @@ for (const failovers of [0, 2]) {
   });
 
   Deno.test(`a forced failover refuses while the archive is ahead, with ${failovers} failovers in between`, async () => {
-    await using repository = await makeTestTarget();
+    await using repository = await createTestRepository();
     await withPgCluster({ flags: flagsOf(repository), size: 2, witness: true }, async (cluster) => {
       const disaster = await loseAllButLaggingStandby(cluster, failovers);
       const { survivor, lost } = disaster;

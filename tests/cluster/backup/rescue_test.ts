@@ -8,11 +8,11 @@ import { join } from "node:path";
 import { listNames, present, quoteShellWord } from "../../../base/mod.ts";
 import { findTableDrops } from "../../../pg/backup/archive/mod.ts";
 import { requireLsn } from "../../../pg/instance/mod.ts";
-import { giveToNodes } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
@@ -102,7 +102,7 @@ async function findsAnOddName(cluster: PgCluster): Promise<void> {
 
   const line = `pgraft ctl backup restore --before-drop ${quoteShellWord(ODD_TABLE)}`;
   await withPreview(await standbyOf(cluster), line, async (_session, socketDir) => {
-    using shop = await connectPostgres({ place: { socket: join(socketDir, PREVIEW_SOCKET) }, database: "shop" });
+    using shop = await connectPostgres({ address: { socket: join(socketDir, PREVIEW_SOCKET) }, database: "shop" });
     assertEquals((await shop.query(`select count(*) from ${ODD_TABLE}`)).rows, [["20"]]);
   });
 }
@@ -135,10 +135,10 @@ async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Pro
   await untilRestorable(cluster);
   const line = `pgraft ctl backup restore --before-drop public.orders --database shop --dir ${dir}`;
   await withPreview(await standbyOf(cluster), line, async (session, socketDir) => {
-    const place = { socket: join(socketDir, PREVIEW_SOCKET) };
-    using shop = await connectPostgres({ place, database: "shop" });
+    const address = { socket: join(socketDir, PREVIEW_SOCKET) };
+    using shop = await connectPostgres({ address, database: "shop" });
     assertEquals((await shop.query("select count(*) from orders")).rows, [[count]]);
-    await assertRejects(() => connectPostgres({ place, database: "other" }), Error, "does not exist");
+    await assertRejects(() => connectPostgres({ address, database: "other" }), Error, "does not exist");
 
     // The other database was not restored: its largest file is sparse. Blocks have 512 bytes.
     const copy = (await session.query("show data_directory")).rows[0]?.[0];
@@ -153,10 +153,10 @@ async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Pro
 }
 
 Deno.test("ctl backup restore", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const [scratch, dir] = [join(repository.root, "scratch"), join(repository.root, "dir")];
   for (const path of [scratch, dir]) await Deno.mkdir(path);
-  await giveToNodes(repository.root);
+  await chownToNodeUser(repository.root);
   const flags = {
     ...LONG_TIMEOUT_FLAGS,
     ...repository.flags,

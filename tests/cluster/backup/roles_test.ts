@@ -10,7 +10,7 @@ import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { AwsRole } from "../../../server/backup/storage/aws_role.ts";
 import type { S3Credentials } from "../../../server/backup/storage/s3_credentials.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import { giveToNodes } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser } from "../../kits/nodes/mod.ts";
 import { untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -41,7 +41,7 @@ class FakeAws implements AsyncDisposable {
   async variablesFor(source: typeof SOURCES[number]): Promise<Record<string, string>> {
     const [origin, file] = [`http://127.0.0.1:${this.#server.addr.port}`, join(this.folder, "token")];
     await Deno.writeTextFile(file, TOKEN);
-    await giveToNodes(this.folder);
+    await chownToNodeUser(this.folder);
     switch (source) {
       case "instance role":
         return { AWS_EC2_METADATA_SERVICE_ENDPOINT: origin, AWS_EC2_METADATA_DISABLED: "false" };

@@ -5,12 +5,12 @@
  */
 import { assertEquals, assertMatch } from "@std/assert";
 import { runMain } from "../../kits/cli/cli_kit.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runWithNodeFlags,
   untilBackups,
@@ -29,7 +29,7 @@ async function settingsOf(cluster: PgCluster): Promise<Record<string, string>> {
 }
 
 Deno.test("a joining node's configuration neither moves the archive nor shortens its retention", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-interval": "0", "backup-test-interval": "0" };
   const flagsOf = (id: number): Record<string, string> =>
     id === 1
@@ -44,14 +44,14 @@ Deno.test("a joining node's configuration neither moves the archive nor shortens
     );
 
     assertMatch(
-      await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
+      await runShellOnNode(cluster.node(2).agent, "pgraft ctl backup settings"),
       new RegExp(`^repository +${repository.path} [^]*^keep_for +90d `, "m"),
     );
   });
 });
 
 Deno.test("a restored cluster keeps the router settings, uses the command's repository, and drops the Raft timeouts", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await withPgCluster(
     { size: 1, flags: { ...LONG_TIMEOUT_FLAGS, "backup-key-file": repository.keyFile } },
     async (cluster) => {
@@ -77,7 +77,7 @@ Deno.test("a restored cluster keeps the router settings, uses the command's repo
 Deno.test(
   needing("credentials from the bootstrapping node's environment reach a node without any", "minio"),
   async () => {
-    await using repository = await makeTestTarget();
+    await using repository = await createTestRepository();
     await using s3 = await startS3Server();
 
     // Every node sources this file at its start, so rewriting it changes the environment of the second node.
@@ -115,7 +115,7 @@ Deno.test(
 );
 
 Deno.test("a restored cluster encrypts its backups if only the restore command asked for it", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags: { ...flags, ...repository.encryptedFlags } }, async (cluster) => {
     await untilRestorable(cluster);
@@ -171,8 +171,8 @@ testOnCluster("two concurrent changes of the backup settings", { size: 1 }, [
 ]);
 
 Deno.test("a joining node inherits the first node's other backup settings after setup has changed the repository", async () => {
-  await using repository = await makeTestTarget();
-  await using next = await makeTestTarget();
+  await using repository = await createTestRepository();
+  await using next = await createTestRepository();
   const flags = {
     ...repository.flags,
     "backup-encrypt": "true",
@@ -193,7 +193,7 @@ Deno.test("a joining node inherits the first node's other backup settings after 
         "the new node has reported",
         ({ health }) => health && !/node\d/.test(JSON.stringify(health)),
       );
-      return await runBesideNode(agent, "pgraft ctl backup settings");
+      return await runShellOnNode(agent, "pgraft ctl backup settings");
     };
 
     assertMatch(await join(2), new RegExp(`^repository +${next.path} [^]*^encrypt +true [^]*^keep_for +90d `, "m"));
@@ -205,7 +205,7 @@ Deno.test("a joining node inherits the first node's other backup settings after 
 });
 
 Deno.test("backup setup refuses while only another node's file asks for encryption or a longer retention", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const own = { "backup-encrypt": "true", "backup-keep-for": "90d" };
   await withPgCluster({ size: 1, flagsOf: (id) => id === 2 ? own : {} }, async (cluster) => {
     await cluster.add(2);
@@ -221,7 +221,7 @@ Deno.test("backup setup refuses while only another node's file asks for encrypti
 });
 
 Deno.test("--before-drop finds the last drop of a table, despite a long upload_interval", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...repository.flags, "backup-upload-interval": "40s", "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     await untilBackups(cluster, "the first backup has ended", ({ backups }) => backups.length > 0);

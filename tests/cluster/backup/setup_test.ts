@@ -8,15 +8,15 @@ import { join } from "node:path";
 import { listNames, pathExists } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runWithNodeFlags,
-  type TestTarget,
+  type TestRepository,
   untilBackups,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
@@ -43,7 +43,7 @@ function untilArchivingTo(cluster: PgCluster, repository: string): Promise<Backu
   );
 }
 
-async function refusesInvalidSetups(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+async function refusesInvalidSetups(cluster: PgCluster, { root, path }: TestRepository): Promise<void> {
   await assertRefused(cluster, `${root}/absent`, /Nothing was changed\. node1, node2: .*mount it/);
   await assertRefused(cluster, `${path} --keep-for soon`, /Invalid value "soon" for --keep-for; allowed/);
   await assertRefused(cluster, "''", /REPOSITORY must be/);
@@ -55,18 +55,18 @@ async function refusesInvalidSetups(cluster: PgCluster, { root, path }: TestTarg
   assertMatch(await runCtl(cluster, "backup list"), /Backups are disabled; .*backup setup/);
 }
 
-async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
+async function setsUp(cluster: PgCluster, { path }: TestRepository): Promise<void> {
   const { agent } = cluster.node(2);
   await runCtl(cluster, "backup setup --test-interval 0");
 
   assertMatch(
-    await runBesideNode(agent, docBlock("docs/operate/backups.md#setup", { "/mnt/backups/shop": path })),
+    await runShellOnNode(agent, docBlock("docs/operate/backups.md#setup", { "/mnt/backups/shop": path })),
     /Backups will be stored in/,
   );
   await untilArchivingTo(cluster, path);
 
   assertMatch(
-    await runBesideNode(agent, docBlock("docs/operate/backups.md#settings")),
+    await runShellOnNode(agent, docBlock("docs/operate/backups.md#settings")),
     BACKUP.retentionFromCluster,
   );
 
@@ -77,7 +77,7 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   );
 }
 
-async function versionsTheSettings(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+async function versionsTheSettings(cluster: PgCluster, { root, path }: TestRepository): Promise<void> {
   assertMatch(await runCtl(cluster, "config history"), /\+ backup.keep_for = 30d/);
 
   assertMatch(
@@ -92,18 +92,18 @@ async function versionsTheSettings(cluster: PgCluster, { root, path }: TestTarge
   assertEquals(await runCtl(cluster, "config get backup.keep_for"), "30d\n");
 }
 
-async function namesAMemberThatIsDown(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+async function namesAMemberThatIsDown(cluster: PgCluster, { root, path }: TestRepository): Promise<void> {
   const node = await cluster.add(3);
   await cluster.settled();
   await untilArchivingTo(cluster, path);
-  assertMatch(await runBesideNode(node.agent, "pgraft ctl backup settings"), /^keep_for +30d/m);
+  assertMatch(await runShellOnNode(node.agent, "pgraft ctl backup settings"), /^keep_for +30d/m);
 
   await node.kill();
   await assertRefused(cluster, root, /node3 is unreachable/);
   assertMatch(await runCtl(cluster, `backup setup ${path}`), /node3 is down/);
 }
 
-async function rewritesLostMarker(cluster: PgCluster, { path }: TestTarget): Promise<void> {
+async function rewritesLostMarker(cluster: PgCluster, { path }: TestRepository): Promise<void> {
   const file = join(path, "pgraft-target.json");
   const marker = await Deno.readTextFile(file);
 
@@ -117,10 +117,10 @@ async function rewritesLostMarker(cluster: PgCluster, { path }: TestTarget): Pro
   });
 }
 
-async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void> {
+async function turnsOff(cluster: PgCluster, { path }: TestRepository): Promise<void> {
   const { archive } = await untilRestorable(cluster);
 
-  await runBesideNode(
+  await runShellOnNode(
     cluster.node(1).agent,
     docBlock("docs/operate/backups.md#off", { "backup off": "backup off --yes" }),
   );
@@ -133,7 +133,7 @@ async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void>
   await cluster.settled();
 }
 
-async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+async function movesToABucket(cluster: PgCluster, { root, path }: TestRepository): Promise<void> {
   await using s3 = await startS3Server();
   const file = join(root, "credentials");
   const withSecret = (secret: string): string =>
@@ -150,7 +150,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
   );
 
   await Deno.writeTextFile(file, withSecret(s3.secretAccessKey));
-  await runBesideNode(
+  await runShellOnNode(
     cluster.node(1).agent,
     docBlock("docs/operate/backups.md#setup-s3", {
       "s3://backups/shop": bucket,
@@ -171,7 +171,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
 }
 
 Deno.test("backups are set up for the whole cluster", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await withPgCluster({ size: 2, flags: LONG_TIMEOUT_FLAGS }, (cluster) =>
     runSteps(t, cluster, [
       ["a refused setup changes nothing", () => refusesInvalidSetups(cluster, repository)],
@@ -195,7 +195,7 @@ Deno.test("backups are set up for the whole cluster", async (t) => {
 });
 
 Deno.test("backup setup refuses a directory that the nodes do not share", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   // Each node runs in its own working directory, so /proc/self/cwd differs between them.
   const script = 'cd "$(mktemp -d -p "$0")" && chmod 777 . && exec "$@"';
   const command = ["sh", "-c", script, repository.root, Deno.execPath(), ...RUN_PGRAFT];
@@ -208,7 +208,7 @@ Deno.test("backup setup refuses a directory that the nodes do not share", async 
 });
 
 Deno.test("the repository of the bootstrapping node reaches a node that has none", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...repository.flags, "backup-test-interval": "0" };
 
   await withPgCluster(
@@ -216,7 +216,7 @@ Deno.test("the repository of the bootstrapping node reaches a node that has none
     async (cluster) => {
       await untilArchivingTo(cluster, repository.path);
       assertMatch(
-        await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
+        await runShellOnNode(cluster.node(2).agent, "pgraft ctl backup settings"),
         /^repository .* cluster configuration/m,
       );
     },

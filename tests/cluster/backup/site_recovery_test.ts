@@ -16,8 +16,8 @@ import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
 import { localCommandOf, type RecoverOutput } from "../../kits/nodes/recover_kit.ts";
 import {
   BACKUP_WAIT_MS,
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   startWithNodeFlags,
   untilRestorable,
@@ -72,7 +72,7 @@ async function addSite(cluster: PgCluster): Promise<Sites> {
       await onPrimary(cluster, INSERT);
       await untilRows(b, rows + 100);
       assertEquals(inodes(), before);
-      for (const { agent } of b) await cluster.lead(agent);
+      for (const { agent } of b) await cluster.transferLeadership(agent);
     },
   };
 }
@@ -138,9 +138,9 @@ Deno.test("site recovery promotes the node with the most WAL, although another h
     await lose(b);
     await start(a);
     await onPrimary(cluster, INSERT);
-    const reopened = await cluster.opened();
+    const reopened = await cluster.untilWritable();
     reopened.primary.killPostmaster();
-    await cluster.opened(reopened.epoch);
+    await cluster.untilWritable(reopened.epoch);
     await onPrimary(cluster, INSERT);
 
     await start(b);
@@ -157,7 +157,7 @@ Deno.test("site recovery promotes the node with the most WAL, although another h
   }));
 
 Deno.test("a partitioned site recovers only once, and the old site stays fenced (R48)", async (t) => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   // Database nodes override this site.
   const flags = { ...target.flags, "backup-test-interval": "0", "node-site": "a" };
   await withPgCluster({ ...LAYOUT, flags }, async (cluster) => {
@@ -166,8 +166,8 @@ Deno.test("a partitioned site recovers only once, and the old site stays fenced 
 
     await lose(b);
     // Site b sees none of these terms, entries, configurations and timelines.
-    for (const { agent } of a) await cluster.lead(agent);
-    const { primary, epoch } = await cluster.opened();
+    for (const { agent } of a) await cluster.transferLeadership(agent);
+    const { primary, epoch } = await cluster.untilWritable();
     for (let n = 0; n < 200; n++) okValue(await primary.agent.client.put("unseen", `${n}`));
 
     // A database node would add commits, for its replication role.
@@ -177,7 +177,7 @@ Deno.test("a partitioned site recovers only once, and the old site stays fenced 
     });
     await witness.kill();
     primary.killPostmaster();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
 
     // One insert reaches the archive, and three more do not. Site b has none of the four.
     await onPrimary(cluster, INSERT);

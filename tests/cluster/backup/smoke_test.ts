@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import {
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   untilRestorable,
   withPreview,
@@ -10,7 +10,7 @@ import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 Deno.test("a restore has the rows that were written after the base backup", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await withPgCluster({ size: 1, flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags } }, async (cluster) => {
     // Waits for the automatic first backup, and later for the WAL of the table.
     await untilRestorable(cluster);

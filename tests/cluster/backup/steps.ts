@@ -63,7 +63,7 @@ export async function losesTheSite(
   await finishSegments(cluster, 2);
   const { primary, epoch } = await cluster.settled();
   await primary.kill();
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
   await ledger.untilAcknowledged(20);
 
   await setBlocked(false);

@@ -5,8 +5,8 @@
  */
 import { assertEquals, assertMatch } from "@std/assert";
 import {
+  createTestRepository,
   flagsOfNode,
-  makeTestTarget,
   onPrimary,
   runWithNodeFlags,
   untilBackups,
@@ -22,7 +22,7 @@ const ROWS = "select writer || '.' || number from ledger";
 
 for (const order of ["at once", "primary first", "primary last"] as const) {
   Deno.test(`a clean stop of all nodes archives every acknowledged commit: ${order}`, async () => {
-    await using repository = await makeTestTarget();
+    await using repository = await createTestRepository();
     const flags = { ...repository.flags, "backup-upload-interval": "10min", "backup-test-interval": "0" };
     await withPgCluster({ flags }, async (cluster) => {
       await untilBackups(cluster, "the first backup has ended", ({ backups }) => backups.length > 0);
@@ -48,7 +48,7 @@ for (const order of ["at once", "primary first", "primary last"] as const) {
 }
 
 Deno.test("a primary that is stopped right after a switchover archives its commits", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...repository.flags, "backup-upload-interval": "10min", "backup-test-interval": "0" };
   await withPgCluster({ flags }, async (cluster) => {
     await untilBackups(cluster, "the first backup has ended", ({ backups }) => backups.length > 0);
@@ -56,7 +56,7 @@ Deno.test("a primary that is stopped right after a switchover archives its commi
 
     // Do not wait for the switchover's response: stop the new primary as soon as it has accepted a write.
     const switchover = post(before.primary, "/v1/switchover", {});
-    const { primary } = await cluster.opened(before.epoch);
+    const { primary } = await cluster.untilWritable(before.epoch);
     const nodeFlags = flagsOfNode(primary);
     await primary.query("insert into ledger values (1, 1)");
     await primary.agent.terminate();

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { makeTestTarget, onPrimary, runWithNodeFlags, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { createTestRepository, onPrimary, runWithNodeFlags, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { sourceAt, untilTrue } from "../../kits/postgres/subscriber_kit.ts";
 import { installProgram, runWithoutNode } from "./without_node.ts";
@@ -7,7 +7,7 @@ import { installProgram, runWithoutNode } from "./without_node.ts";
 const TABLE = "create table orders (id int primary key)";
 
 Deno.test("a restored copy does not consume rows from the publisher of a subscription", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await installProgram(repository);
   const options = { size: 1, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
   await withPgCluster({ size: 1, parameters: { wal_level: "logical" } }, async (publisher) => {

@@ -1,5 +1,5 @@
 import { losesTheSite, makesIncrementalBackup, restoresAlone } from "./steps.ts";
-import { BACKUP_WAIT_MS, makeTestTarget, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { BACKUP_WAIT_MS, createTestRepository, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server, writeS3Credentials } from "../../kits/s3/mod.ts";
 
@@ -21,7 +21,7 @@ async function assertRestoresAfterSiteLoss(
 
 for (const major of [16, 17, 18, 19]) {
   Deno.test(`a lost site is restored with every archived row on PostgreSQL ${major}`, async () => {
-    await using repository = await makeTestTarget();
+    await using repository = await createTestRepository();
     await assertRestoresAfterSiteLoss({
       ...repository.encryptedFlags,
       "postgresql-version": String(major),
@@ -31,7 +31,7 @@ for (const major of [16, 17, 18, 19]) {
 }
 
 Deno.test("a lost site is restored with every archived row from S3, after an outage and with random faults", async () => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   await using s3 = await startS3Server();
   const credentials = await writeS3Credentials(s3, repository.root);
   const faultyRequestCount = 30;

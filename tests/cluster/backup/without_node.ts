@@ -3,12 +3,12 @@ import { dirname, join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { saveDocOutput } from "../../kits/doc_output.ts";
-import { giveToNodes } from "../../kits/nodes/mod.ts";
-import { BACKUP_WAIT_MS, type TestTarget } from "../../kits/postgres/backup_kit.ts";
+import { chownToNodeUser } from "../../kits/nodes/mod.ts";
+import { BACKUP_WAIT_MS, type TestRepository } from "../../kits/postgres/backup_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
 /** Runs a script as a user who has the repository, the key and PostgreSQL, but no node. Expects the exit `code`. */
-export async function runWithoutNode(repository: TestTarget, script: string, code = 0): Promise<string> {
+export async function runWithoutNode(repository: TestRepository, script: string, code = 0): Promise<string> {
   const account = nodeAccount();
   const ended = await new Deno.Command("sh", {
     args: ["-ec", `exec 2>&1\n${script}`],
@@ -32,12 +32,12 @@ export async function runWithoutNode(repository: TestTarget, script: string, cod
 }
 
 /** Puts `pgraft` on the path of that user, who may not be able to read the sources. */
-export async function installProgram({ root }: TestTarget): Promise<void> {
+export async function installProgram({ root }: TestRepository): Promise<void> {
   const bin = join(root, "bin");
   await bundleProgram(bin);
   await Deno.copyFile(Deno.execPath(), join(bin, "deno"));
   await Deno.writeTextFile(join(bin, "pgraft"), `#!/bin/sh\nexec deno run -A --no-config ${bin}/pgraft.js "$@"\n`, {
     mode: 0o755,
   });
-  await giveToNodes(root);
+  await chownToNodeUser(root);
 }

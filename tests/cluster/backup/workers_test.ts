@@ -10,7 +10,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   commandWithWorkers,
-  makeTestTarget,
+  createTestRepository,
   onPrimary,
   runBackupCtl,
   untilBackups,
@@ -51,7 +51,7 @@ async function reasonOfFailure(cluster: PgCluster): Promise<string> {
 }
 
 Deno.test("an interrupted job leaves nothing behind", async (t) => {
-  await using repository = await makeTestTarget();
+  await using repository = await createTestRepository();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
   const command = await commandWithWorkers(repository.root);
   await withPgCluster({ size: 1, command, flags }, async (cluster) => {

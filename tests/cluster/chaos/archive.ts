@@ -17,7 +17,7 @@ async function checkRestoredRows(stand: Stand, configFile: string): Promise<void
   const [, directory, port] = await until(() => /psql -h (\S+) -p (\d+)/.exec(restore.output()), {
     what: "the temporary instance is running",
     timeoutMs: RESTORE_TIMEOUT_MS,
-    vain: () => restore.status() && new Error(restore.output()),
+    abortIf: () => restore.status() && new Error(restore.output()),
   });
   using session = new LabSession({ path: `${directory}/.s.PGSQL.${port}` });
   assertEquals(await stand.findViolations(session), [], "the restored database");

@@ -46,7 +46,7 @@ function anyMachine({ dataMachines: machines }: Stand): StandMachine {
 }
 
 function connect(stand: Stand, port = STAND_PORTS.readWrite): Promise<WireConnection> {
-  return connectPostgres({ place: { host: anyMachine(stand).node.host, port } });
+  return connectPostgres({ address: { host: anyMachine(stand).node.host, port } });
 }
 
 async function transfer(_work: Work, session: WireConnection): Promise<void> {

@@ -32,11 +32,11 @@ const SCENARIOS: readonly PgTestScenario[] = [
     const { primary } = scenario.before;
     primary.agent.freeze();
     try {
-      const next = await scenario.cluster.opened(scenario.before.epoch);
+      const next = await scenario.cluster.untilWritable(scenario.before.epoch);
       assert(next.primary !== primary);
       // The ledger connects directly, and may choose the old primary until that fences itself. A router never does.
       using client = await connectPostgres({
-        place: present(scenario.cluster.routers()[next.primary.id - 1], "its router"),
+        address: present(scenario.cluster.routers()[next.primary.id - 1], "its router"),
       });
       await client.query("select pg_logical_emit_message(true, 'test', 'a write')", CHANGE_TIMEOUT_MS);
     } finally {
@@ -58,7 +58,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
   ["a new primary dies before the old one is back", async (scenario) => {
     const { cluster, before } = scenario;
     await before.primary.kill();
-    const second = await cluster.opened(before.epoch);
+    const second = await cluster.untilWritable(before.epoch);
 
     second.primary.killPostmaster();
     await untilFailedOver({ ...scenario, before: second });

@@ -45,7 +45,7 @@ export const IMPOSTOR_SCENARIOS: readonly PgTestScenario[] = [
         sendSignal(receiver, "SIGTERM");
         const { port } = standby;
         // PostgreSQL logs the user name of a failed login.
-        await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port }, user: MISSING_WAL_MESSAGE }));
+        await assertRejects(() => connectPostgres({ address: { host: "127.0.0.1", port }, user: MISSING_WAL_MESSAGE }));
         assertMatch(standby.serverLog(), new RegExp(MISSING_WAL_MESSAGE));
         const sinceMs = performance.now();
         // No event signals that a clone does not start, so the test has to wait.

@@ -5,7 +5,7 @@
  */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import { bothStandbys, untilFinding } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, untilFinding } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, post } from "../../kits/postgres/scenario_kit.ts";
@@ -74,7 +74,7 @@ Deno.test("in mode off, a lost machine needs a forced failover, which maximum_la
     assertEquals(forced.code, 0, forced.err);
     assertMatch(forced.err, /must be powered off/);
 
-    const next = await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
+    const next = await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
     const { rows } = await next.primary.query("select id from t order by id");
     assertEquals(rows, [["1"]]);
 
@@ -110,10 +110,10 @@ Deno.test("R30: in mode off, unreachable nodes cause neither a failover nor fenc
     for (const standby of standbys) standby.freeze();
     await session.query("select pg_sleep(6); insert into t values (2)", CHANGE_TIMEOUT_MS);
     for (const standby of standbys) standby.thaw();
-    assertEquals((await cluster.opened()).epoch, epoch);
+    assertEquals((await cluster.untilWritable()).epoch, epoch);
 
     primary.killPostmaster();
-    const next = await cluster.opened(epoch);
+    const next = await cluster.untilWritable(epoch);
     assertEquals((await next.primary.query("select count(*) from t")).rows, [["2"]]);
   }));
 

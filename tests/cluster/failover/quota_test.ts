@@ -9,7 +9,7 @@ import { symptomsOf } from "../../../server/health/findings/symptoms.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import { checkLedger, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { assertSound } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact } from "../../kits/postgres/scenario_kit.ts";
 import { Pods, startBusyClients } from "./pods.ts";
 
 const CORES = 0.15;
@@ -34,7 +34,7 @@ Deno.test({
     const { primary, epoch } = await cluster.settled();
     const [standby] = await cluster.standbys();
     assert(standby);
-    await cluster.lead(primary.agent);
+    await cluster.transferLeadership(primary.agent);
     // PostgreSQL runs at the lowest priority instead, so that the agent still gets CPU time.
     assertEquals(new Set(primary.processes().flatMap((pid) => readProcessStat(pid)?.nice ?? [])), new Set([19]));
 
@@ -63,16 +63,16 @@ Deno.test({
           null;
       }, { what: "the status names the cause" });
       assertMatch(text, /CPU limit \(throttled at 0.15 cores/);
-      assertEquals((await cluster.opened()).epoch, epoch);
+      assertEquals((await cluster.untilWritable()).epoch, epoch);
 
       primary.freeze();
-      await cluster.opened(epoch, TIMEOUT_MS);
+      await cluster.untilWritable(epoch, TIMEOUT_MS);
       await primary.kill();
       await ledger.untilAcknowledged(2, TIMEOUT_MS);
-      assertEquals((await cluster.opened()).epoch, epoch + 1);
+      assertEquals((await cluster.untilWritable()).epoch, epoch + 1);
     }
 
     primary.restart();
-    assertSound(await checkLedger(cluster, ledger));
+    assertLedgerIntact(await checkLedger(cluster, ledger));
   });
 });

@@ -107,7 +107,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
 
       const socket = `${socketDir}/.s.PGSQL.${primary.port}`;
       {
-        using control = await connectPostgres({ place: { socket } });
+        using control = await connectPostgres({ address: { socket } });
         const { rows } = await control.query("select pg_is_in_recovery()");
         assertEquals(rows, [["t"]]);
       }

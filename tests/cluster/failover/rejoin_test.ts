@@ -151,7 +151,7 @@ Deno.test("a forced failover discards unreplicated commits, and only with allow_
 
     const answer = await failOver({ allow_data_loss: true });
     assert(answer.kind === "ok", JSON.stringify(answer));
-    const next = await cluster.opened(epoch);
+    const next = await cluster.untilWritable(epoch);
     assertEquals(next.primary.id, standby.id);
     const [record] = await cluster.history();
     assertEquals(record?.kind, "forced");

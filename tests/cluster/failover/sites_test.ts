@@ -6,7 +6,7 @@
  */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
@@ -57,7 +57,7 @@ testOnCluster("a second site", {
     const countClones = (): number => cluster.output().split(AGENT.cloning).length;
     const clones = countClones();
 
-    await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#switch"));
+    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#switch"));
     assert(WEST.includes((await cluster.settled()).primary.id));
     await untilRelay(cluster, MAIN);
 

@@ -40,7 +40,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     async (scenario) => {
       const { cluster, ledger, before } = scenario;
       await before.primary.kill();
-      const next = await cluster.opened(before.epoch);
+      const next = await cluster.untilWritable(before.epoch);
       assert(next.primary !== before.primary);
       await ledger.untilAcknowledged(ROWS);
 
@@ -76,7 +76,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       assertMatch(answer.detail, /allow_data_loss/);
 
       primary.restart();
-      const next = await cluster.opened(epoch);
+      const next = await cluster.untilWritable(epoch);
       assertEquals(next.primary.id, primary.id);
     },
   ],

@@ -6,7 +6,7 @@
  */
 import { assertEquals, assertMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import {
@@ -33,7 +33,7 @@ testOnCluster("with two zones and a witness", {
   ["status suggests survive=zone, and changes that would violate it are rejected", async (cluster) => {
     assertMatch(await runCtl(cluster, "status"), /Does not survive.*survive=zone/);
 
-    await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#survive"));
+    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#survive"));
     await cluster.settled();
     assertMatch(await runCtl(cluster, "status"), /Survives the loss of any one zone/);
 
@@ -60,14 +60,14 @@ testOnCluster("with two zones and a witness", {
     },
   ], ["losing the primary's zone loses no row, and a preferred zone gets the primary back", async (scenario) => {
     const { cluster } = scenario;
-    await runBesideNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#prefer"));
+    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#prefer"));
 
     const lost = ZONE_A.map(cluster.node);
     await Promise.all(lost.map((node) => node.kill()));
     const { epoch } = await untilFailedOver(scenario);
 
     for (const node of lost) node.restart();
-    assertEquals(zoneOf((await cluster.opened(epoch)).primary.id), "a");
+    assertEquals(zoneOf((await cluster.untilWritable(epoch)).primary.id), "a");
     assertEquals((await cluster.history())[0]?.kind, "switchover");
   }]], "light"),
   ["mode strict acknowledges a commit only when the other zone is back", async (cluster) => {

@@ -7,9 +7,9 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
-import { giveToNodes } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { bothStandbys } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
@@ -27,7 +27,7 @@ Deno.test("R29: a clone does not delete a pg.old directory that the operator cre
       const operatorDirectory = `${standby.dataDir}.old`;
       await Deno.mkdir(operatorDirectory);
       await Deno.writeTextFile(join(operatorDirectory, "PG_VERSION"), "13\n");
-      await giveToNodes(operatorDirectory);
+      await chownToNodeUser(operatorDirectory);
 
       await runCtl(cluster, `node reinit ${standby.id} --yes`);
       await untilLogged(standby, AGENT.replacedDataDeleted);

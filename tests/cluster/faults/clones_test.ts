@@ -11,17 +11,22 @@ import { parseMountPoints } from "../../../pg/instance/host/disk.ts";
 import { rewindMarker } from "../../../pg/instance/host/layout.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import {
   bothStandbys,
-  freezeTitled,
+  freezeProcessByTitle,
   LONG_STATEMENT_MS,
   testUnderLoad,
-  untilTrouble,
+  untilStatusMessage,
   valueOn,
-} from "../../kits/postgres/hardship_kit.ts";
-import { makeTestTarget, runBackupCtl, untilRestorable, withRestoredCluster } from "../../kits/postgres/backup_kit.ts";
+} from "../../kits/postgres/fault_test_kit.ts";
+import {
+  createTestRepository,
+  runBackupCtl,
+  untilRestorable,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -113,7 +118,7 @@ testWithMounts(
     withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
       const [primary, location] = [cluster.node(1), join(cluster.root, "space")];
       await Deno.mkdir(location);
-      await giveToNodes(location);
+      await chownToNodeUser(location);
       await primary.query(`create tablespace space location '${location}'`);
       const standby = await cluster.add(2);
       await cluster.settled();
@@ -219,7 +224,7 @@ Deno.test("an orphaned pg_basebackup is terminated before the next clone", () =>
     const streams = "select 1 from pg_stat_replication where application_name = 'pgraft_clone' and state = 'streaming'";
     await until(async () => await valueOn(primary, streams) || null, { what: "pg_basebackup streams WAL" });
     // The copy of a large database would take as long.
-    const sender = await freezeTitled(primary, /sending backup|BASE_BACKUP/);
+    const sender = await freezeProcessByTitle(primary, /sending backup|BASE_BACKUP/);
     using cleanup = new DisposableStack();
     cleanup.defer(() => sendSignal(sender, "SIGCONT"));
     await Deno.remove(bulk);
@@ -368,7 +373,7 @@ Deno.test("reinit --discard skips a source that has not yet created one of the p
     const [cloned, lagging] = await bothStandbys(cluster);
     const location = join(primary.agent.directory, "space");
     await Deno.mkdir(location);
-    await giveToNodes(location);
+    await chownToNodeUser(location);
     // Two servers on one host cannot share a location, so one standby gets the tablespace through a clone.
     for (const standby of [cloned, lagging]) await standby.query("select pg_wal_replay_pause()");
     // The standby's copy of the WAL is scanned too, so the record must be in a later segment.
@@ -384,7 +389,7 @@ Deno.test("reinit --discard skips a source that has not yet created one of the p
   }));
 
 Deno.test("after a restore, a node of the old cluster seeds its clone with its former data", async () => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...target.encryptedFlags, "backup-test-interval": "0" };
   const formerData = join(target.root, "former");
   await withPgCluster({ size: 1, flags }, async (cluster) => {
@@ -435,7 +440,7 @@ testWithMounts(
         'fallocate -l $(($(df --output=avail -k "${0%/*}" | tail -1) - 50000))K "$0"',
         filler,
       ]);
-      await untilTrouble(cluster, standby, INSTANCE.tooLittleSpace);
+      await untilStatusMessage(cluster, standby, INSTANCE.tooLittleSpace);
 
       await setCloneRate(cluster, "0");
       await Deno.remove(filler);
@@ -590,13 +595,13 @@ Deno.test("a standby that keeps crashing late in WAL replay is reported until it
 
     // The standby replays a long backlog, and then fails to create a table in the read-only directory.
     await Deno.chmod(join(standby.dataDir, "base", oid), 0o500);
-    const startup = await freezeTitled(standby, /: startup /);
+    const startup = await freezeProcessByTitle(standby, /: startup /);
     await primary.query("create table backlog as select generate_series(1, 2000000)", LONG_STATEMENT_MS);
     using session = await primary.connect("other");
     await session.query("create table fatal ()");
     sendSignal(startup, "SIGCONT");
 
-    await untilTrouble(cluster, standby, /Permission denied[^]*node reinit/);
+    await untilStatusMessage(cluster, standby, /Permission denied[^]*node reinit/);
     await runCtl(cluster, `node reinit ${standby.id} --yes --timeout 60`);
     await cluster.settled();
   }));
@@ -610,7 +615,7 @@ testWithMounts(
       // The node may not remove what root has put there, so each clone fails.
       await Deno.mkdir(`${standby.dataDir}.pgraft-new/kept/kept`, { recursive: true });
       const location = join(cluster.root, "space");
-      const makeLocation = (): Promise<void> => Deno.mkdir(location).then(() => giveToNodes(location));
+      const makeLocation = (): Promise<void> => Deno.mkdir(location).then(() => chownToNodeUser(location));
 
       // The standby crashes when it replays the creation of a tablespace whose location no longer exists.
       await runCtl(cluster, `node stop ${standby.id} --yes`);
@@ -621,7 +626,7 @@ testWithMounts(
       await Deno.remove(location, { recursive: true });
 
       await tryCtl(cluster, `node start ${standby.id} --timeout 1`);
-      await untilTrouble(cluster, standby, /keeps failing/);
+      await untilStatusMessage(cluster, standby, /keeps failing/);
       await post(standby, `/v1/nodes/${standby.id}/reinit`, {});
       await untilLogged(standby, CLONE_FAILED);
 
@@ -647,7 +652,7 @@ Deno.test("R29: a standby with wrong permissions is reported, and rejoins withou
 
       await Deno.chmod(path, mode);
       standby.killPostmaster();
-      await untilTrouble(cluster, standby, error);
+      await untilStatusMessage(cluster, standby, error);
       assertMatch((await tryCtl(cluster, "status")).out.replace(/\s+/g, " "), error);
 
       await Deno.chmod(path, 0o700);
@@ -667,7 +672,7 @@ Deno.test("R29: a standby that stops and becomes unreadable between two observat
     await Deno.chmod(standby.dataDir, 0);
     standby.thaw();
 
-    await untilTrouble(cluster, standby, UNREADABLE);
+    await untilStatusMessage(cluster, standby, UNREADABLE);
     await Deno.chmod(standby.dataDir, 0o700);
     await cluster.settled();
   }));
@@ -681,14 +686,14 @@ Deno.test("R21: reinit replaces a standby that fails to start while the promoted
 
       await Deno.remove(join(standby.dataDir, "pg_notify"));
       standby.killPostmaster();
-      await untilTrouble(cluster, standby, /pg_notify[^]*node reinit/);
+      await untilStatusMessage(cluster, standby, /pg_notify[^]*node reinit/);
 
       primary.killPostmaster();
       await untilLogged(primary, /code=promotion_completed[^]*code=promotion_completed/);
 
       await runCtl(cluster, `node reinit ${standby.id} --yes --timeout 60`);
 
-      await cluster.opened(epoch);
+      await cluster.untilWritable(epoch);
     },
   ));
 

@@ -10,7 +10,7 @@ import { present, readTextFileIfExists } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import { testUnderLoad, untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
@@ -73,7 +73,7 @@ for (const { size, cause, fix } of CASES) {
     await untilRoleSeen(cluster, "admin");
 
     await session.query(cause);
-    assert((await untilTrouble(cluster, primary, /cannot log in/)).endsWith(fix));
+    assert((await untilStatusMessage(cluster, primary, /cannot log in/)).endsWith(fix));
     assertEquals((await post(primary, "/v1/switchover", {})).kind, "refused");
 
     primary.killPostmaster();
@@ -84,7 +84,7 @@ for (const { size, cause, fix } of CASES) {
     const { explanations: findings } = await cluster.explain();
     assertMatch(findings[0]?.text ?? "", CANNOT_ACCEPT_CONNECTIONS);
     await assertRejects(() =>
-      connectPostgres({ place: { host: "127.0.0.1", port: waiting.winner.port, user: "app" } })
+      connectPostgres({ address: { host: "127.0.0.1", port: waiting.winner.port, user: "app" } })
     );
     await untilBlockShows(
       waiting.winner,

@@ -11,13 +11,13 @@ import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {
   bothStandbys,
-  freezeTitled,
+  freezeProcessByTitle,
   testUnderLoad,
   untilFinding,
-  untilTrouble,
+  untilStatusMessage,
   valueOn,
   walEndOf,
-} from "../../kits/postgres/hardship_kit.ts";
+} from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -60,7 +60,7 @@ testUnderLoad(
     await damageWal(primary.dataDir, lsn);
 
     // The standbys' startup processes are frozen, so that the damaged primary finishes its recovery first.
-    const frozen = Promise.all(standbys.map((node) => freezeTitled(node, /: startup/)));
+    const frozen = Promise.all(standbys.map((node) => freezeProcessByTitle(node, /: startup/)));
     for (const node of cluster.nodes) node.restart();
     const pids = await frozen;
     await until(async () => await valueOn(primary, "select 1") === "1" || null, {
@@ -70,7 +70,7 @@ testUnderLoad(
 
     for (const pid of pids) sendSignal(pid, "SIGCONT");
 
-    assertNotEquals((await cluster.opened(epoch)).primary, primary);
+    assertNotEquals((await cluster.untilWritable(epoch)).primary, primary);
     await cluster.settled();
     assertMatch(
       await runCtl(cluster, "history"),
@@ -117,7 +117,7 @@ testUnderLoad(
     );
 
     current.restart();
-    assertEquals((await cluster.opened(epoch)).primary, current);
+    assertEquals((await cluster.untilWritable(epoch)).primary, current);
     await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/no-primary.md#verify"));
   },
 );
@@ -130,7 +130,7 @@ Deno.test("R38: a standby that has commits which its primary lost is preserved, 
         return members.filter(({ state }) => state === "streaming").length === 2 || null;
       }, { what: "both standbys stream" });
     await untilBothStream();
-    const { primary, epoch } = await cluster.opened();
+    const { primary, epoch } = await cluster.untilWritable();
     const [behind, current] = await bothStandbys(cluster);
     await behind.kill();
 
@@ -146,10 +146,10 @@ Deno.test("R38: a standby that has commits which its primary lost is preserved, 
     await damageWal(primary.dataDir, lsn);
     primary.restart();
     behind.restart();
-    assertEquals(await valueOn((await cluster.opened(epoch)).primary, count), "0");
+    assertEquals(await valueOn((await cluster.untilWritable(epoch)).primary, count), "0");
 
     current.restart();
-    await untilTrouble(cluster, current, /may exist only here.*pgraft ctl node reinit/);
+    await untilStatusMessage(cluster, current, /may exist only here.*pgraft ctl node reinit/);
     assertEquals(await valueOn(current, count), "1000");
     assertEquals((await tryCtl(cluster, "health")).code, 1);
 
@@ -157,7 +157,7 @@ Deno.test("R38: a standby that has commits which its primary lost is preserved, 
     await runCtl(cluster, `failover ${current.id} --allow-data-loss --yes`);
     await untilBothStream();
 
-    assertEquals((await cluster.opened()).primary, current);
+    assertEquals((await cluster.untilWritable()).primary, current);
     assertEquals(await valueOn(current, count), "1000");
     assertMatch(await runCtl(cluster, "history"), /Possibly lost \(primary change at/);
   }));
@@ -176,7 +176,7 @@ for (const role of ["primary", "standby"]) {
       await cluster.settled();
 
       // The restart may have caused a failover. The node gets its role back before it is reverted.
-      if ((await cluster.opened()).primary !== before.primary) {
+      if ((await cluster.untilWritable()).primary !== before.primary) {
         await runCtl(cluster, `switchover ${before.primary.id} --yes`);
       }
       await cluster.settled();
@@ -197,7 +197,7 @@ testUnderLoad("R38: unacknowledged WAL that a failover discards is not reported 
   const { cluster, before: { primary, epoch } } = scenario;
 
   await killWithUnreplicatedWal(scenario, 3);
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
   primary.restart();
   await cluster.settled();
 

@@ -14,7 +14,7 @@ Deno.test("R8: the guard stops a primary whose node exits because it cannot writ
     const { primary, epoch } = await cluster.settled();
     const [standby] = await cluster.standbys();
     assert(standby);
-    await cluster.lead(standby.agent);
+    await cluster.transferLeadership(standby.agent);
 
     // The read-only directory only matters once the log needs a new file, so the log is filled with large entries.
     await Deno.chmod(join(primary.agent.directory, "raft"), 0o500);
@@ -24,6 +24,6 @@ Deno.test("R8: the guard stops a primary whose node exits because it cannot writ
     }, { what: "the log needs a new file, and the node exits", timeoutMs: CHANGE_TIMEOUT_MS, longestPauseMs: 1 });
     assertEquals(primary.agent.process().status()?.code, 1);
 
-    await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
+    await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
     await primary.stopped();
   }));

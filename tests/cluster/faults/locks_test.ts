@@ -10,12 +10,12 @@ import { roleName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
-  freezeTitled,
+  freezeProcessByTitle,
   LONG_STATEMENT_MS,
-  reportGap,
+  reportDowntime,
   testUnderLoad,
-  untilTrouble,
-} from "../../kits/postgres/hardship_kit.ts";
+  untilStatusMessage,
+} from "../../kits/postgres/fault_test_kit.ts";
 import type { PgNode, WireConnection } from "../../kits/postgres/mod.ts";
 
 const CATALOG_LOCKED = /lock on a system catalog/;
@@ -57,7 +57,7 @@ async function holdLock(primary: PgNode, statement: string, database = "postgres
 
 testUnderLoad("R37: a catalog that is locked for 30 s causes no failover", {}, async ({ cluster, before }) => {
   using session = await holdLock(before.primary, "reindex table pg_authid");
-  await untilTrouble(cluster, before.primary, CATALOG_LOCKED);
+  await untilStatusMessage(cluster, before.primary, CATALOG_LOCKED);
 
   const processCount = before.primary.processes().length;
   await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
@@ -114,8 +114,8 @@ testUnderLoad("R37: a primary that dies with a catalog locked is replaced", {}, 
     using _session = await holdLock(primary, statement, database);
 
     const sinceMs = await primary.kill();
-    await cluster.opened(epoch);
-    await reportGap(ledger, sinceMs, `${statement} in ${database}`);
+    await cluster.untilWritable(epoch);
+    await reportDowntime(ledger, sinceMs, `${statement} in ${database}`);
 
     primary.restart();
     assertEquals((await cluster.settled()).epoch, epoch + 1, statement);
@@ -134,14 +134,14 @@ testUnderLoad(
     );
 
     // The only candidate misses 40 MB of WAL, which it must fetch from the locked standby.
-    await freezeTitled(primary, new RegExp(`walsender ${roleName(target.id)} `));
+    await freezeProcessByTitle(primary, new RegExp(`walsender ${roleName(target.id)} `));
     using session = await primary.connect();
     await session.query("select pg_logical_emit_message(true, 'test', repeat('x', 40 << 20))", LONG_STATEMENT_MS);
     await session.query("begin; lock table pg_authid; select pg_switch_wal()");
-    await untilTrouble(cluster, source, CATALOG_LOCKED);
+    await untilStatusMessage(cluster, source, CATALOG_LOCKED);
 
     await primary.kill();
-    assertEquals(await cluster.opened(epoch), { primary: target, epoch: epoch + 1 });
+    assertEquals(await cluster.untilWritable(epoch), { primary: target, epoch: epoch + 1 });
     primary.restart();
   },
 );
@@ -157,7 +157,7 @@ for (const size of [1, 3]) {
       await Promise.all(cluster.nodes.map((node) => node.kill()));
       for (const node of cluster.nodes) node.restart();
 
-      await cluster.opened(epoch);
+      await cluster.untilWritable(epoch);
     },
   );
 }
@@ -168,7 +168,7 @@ testUnderLoad("R6, R37: a commit that holds a catalog lock completes after the o
 }, async ({ cluster, before }) => {
   const standby = present((await cluster.standbys())[0], "a standby");
   using session = await holdLock(before.primary, "reindex table pg_authid");
-  await untilTrouble(cluster, before.primary, CATALOG_LOCKED);
+  await untilStatusMessage(cluster, before.primary, CATALOG_LOCKED);
 
   await standby.kill();
   await session.query("commit");

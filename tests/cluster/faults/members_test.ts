@@ -9,7 +9,7 @@ import { rewindMarker } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf, secretOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, testUnderLoad, untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
@@ -37,7 +37,7 @@ async function bootWithout(node: PgNode, directory: string): Promise<() => Promi
 
 /** Makes node 2, which has joined with a token, the only node with the latest commits. Returns the epoch. */
 async function leaveOnlyNode2Current({ cluster, ledger }: FaultUnderLoad): Promise<number> {
-  if ((await cluster.opened()).primary.id !== 2) await runCtl(cluster, "switchover 2 --yes");
+  if ((await cluster.untilWritable()).primary.id !== 2) await runCtl(cluster, "switchover 2 --yes");
   const { epoch } = await cluster.settled();
   await cluster.node(1).kill();
   await ledger.untilAcknowledged(ROWS);
@@ -62,7 +62,7 @@ testUnderLoad(
     assertNotMatch(current.agent.process().output(), /Join accepted/);
 
     await rebootWithVolume();
-    assertEquals((await cluster.opened(epoch)).primary, current);
+    assertEquals((await cluster.untilWritable(epoch)).primary, current);
     await cluster.settled();
   },
 );
@@ -78,11 +78,11 @@ testUnderLoad(
     const rebootWithVolume = await bootWithout(current, current.dataDir);
     behind.restart();
 
-    await untilTrouble(cluster, current, /No valid data|has stopped/);
+    await untilStatusMessage(cluster, current, /No valid data|has stopped/);
     await untilLogged(behind, /code=postgres_starting/);
 
     await rebootWithVolume();
-    assertEquals((await cluster.opened(epoch)).primary, current);
+    assertEquals((await cluster.untilWritable(epoch)).primary, current);
     await cluster.settled();
   },
 );
@@ -97,7 +97,7 @@ for (const mode of ["quorum", "strict"]) {
 
       await bootWithout(primary, primary.agent.directory);
 
-      assertEquals((await cluster.opened(epoch)).primary.id, 1);
+      assertEquals((await cluster.untilWritable(epoch)).primary.id, 1);
       await cluster.settled();
     },
   );
@@ -107,9 +107,9 @@ testUnderLoad(
   "R6: in mode strict, a standby that returns with an empty directory remains a synchronous standby",
   { ...TWO_NODES_AND_WITNESS, flags: { ...LONG_TIMEOUT_FLAGS, "cluster-synchronous-mode": "strict" } },
   async ({ cluster }) => {
-    if ((await cluster.opened()).primary.id !== 1) await runCtl(cluster, "switchover 1 --yes");
+    if ((await cluster.untilWritable()).primary.id !== 1) await runCtl(cluster, "switchover 1 --yes");
     const { primary } = await cluster.settled();
-    await cluster.lead(primary.agent);
+    await cluster.transferLeadership(primary.agent);
     const logOffset = primary.agent.output().length;
 
     await bootWithout(cluster.node(2), cluster.node(2).agent.directory);
@@ -139,7 +139,7 @@ testUnderLoad(
   "switching to mode strict is rejected while it would stop writes",
   TWO_NODES_AND_WITNESS,
   async ({ cluster, ledger }) => {
-    if ((await cluster.opened()).primary.id !== 1) await runCtl(cluster, "switchover 1 --yes");
+    if ((await cluster.untilWritable()).primary.id !== 1) await runCtl(cluster, "switchover 1 --yes");
     await cluster.settled();
     await cluster.node(2).kill();
     await ledger.untilAcknowledged(ROWS);
@@ -157,7 +157,7 @@ testUnderLoad(
   { flags: LONG_TIMEOUT_FLAGS },
   async ({ cluster, ledger, before }) => {
     const [healthy, dead] = await bothStandbys(cluster);
-    await cluster.lead(before.primary.agent);
+    await cluster.transferLeadership(before.primary.agent);
 
     const readSecretAndSyncRules = async (): Promise<
       unknown
@@ -187,9 +187,9 @@ testUnderLoad(
   { flags: { ...LONG_TIMEOUT_FLAGS, "cluster-synchronous-mode": "strict" } },
   async ({ cluster, before: { primary } }) => {
     const [live, dead] = await bothStandbys(cluster);
-    await cluster.lead(primary.agent);
+    await cluster.transferLeadership(primary.agent);
     await dead.kill();
-    await untilTrouble(cluster, dead, HEALTH.unreachable);
+    await untilStatusMessage(cluster, dead, HEALTH.unreachable);
 
     const commands = [`reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`]
       .flatMap((command) => [`${command} --dry-run`, `${command} --yes`]);
@@ -209,7 +209,7 @@ testUnderLoad(
   async (scenario) => {
     const { cluster, before: { primary } } = scenario;
     const [removed, other] = await bothStandbys(cluster);
-    await cluster.lead(primary.agent);
+    await cluster.transferLeadership(primary.agent);
     const secret = await secretOf(primary.agent);
 
     // The leader still counts on the frozen node when the command begins, and no longer when the sync rule has changed.

@@ -7,10 +7,10 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, testUnderLoad, untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
@@ -39,7 +39,7 @@ testUnderLoad(
     await cluster.settled();
 
     Deno.kill(present(before.primary.postmaster(), "a postmaster"), "SIGTERM");
-    await cluster.opened(before.epoch);
+    await cluster.untilWritable(before.epoch);
     await cluster.settled();
   },
 );
@@ -53,7 +53,7 @@ testUnderLoad(
     await primary.query("create table later ()");
 
     primary.killPostmaster();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
   },
 );
 
@@ -64,7 +64,7 @@ Deno.test("R42: a lone primary that is stopped by hand keeps its unlogged tables
 
     await pgCtl(primary, "stop", "--no-wait");
 
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     assertEquals(await queryValue(primary, "select count(*) from kept"), "1");
   }));
 
@@ -75,7 +75,7 @@ Deno.test("R25: a server that is restarted with pg_ctl rejects client connection
     await primary.killAgent();
     await pgCtl(primary, "restart");
 
-    await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port: primary.port, user: "app" } }));
+    await assertRejects(() => connectPostgres({ address: { host: "127.0.0.1", port: primary.port, user: "app" } }));
 
     primary.restart();
     await cluster.settled();
@@ -122,7 +122,7 @@ Deno.test("T30: limits from ALTER SYSTEM are overridden after a crash", () =>
     await pgCtl(primary, "stop", "--mode", "immediate");
     primary.restart();
 
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     assertEquals(
       await queryValue(
         primary,
@@ -138,7 +138,7 @@ Deno.test("neither a start nor eject replays WAL into the empty mount point of a
     const run = await localCommandOf(primary.agent);
     const [location, volume] = [join(cluster.root, "space"), join(cluster.root, "volume")];
     await Deno.mkdir(location);
-    await giveToNodes(location);
+    await chownToNodeUser(location);
     await primary.query(`create tablespace space location '${location}'`);
     await primary.query("create table spaced tablespace space as select 0");
     await primary.query("checkpoint");
@@ -148,14 +148,14 @@ Deno.test("neither a start nor eject replays WAL into the empty mount point of a
     await primary.kill();
     await Deno.rename(location, volume);
     await Deno.mkdir(location);
-    await giveToNodes(location);
+    await chownToNodeUser(location);
 
     assertMatch((await run("eject --dry-run")).text, DISK_NOT_MOUNTED);
     primary.restart();
-    await untilTrouble(cluster, primary, DISK_NOT_MOUNTED);
+    await untilStatusMessage(cluster, primary, DISK_NOT_MOUNTED);
 
     await Deno.rename(volume, location);
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     assertEquals(await queryValue(primary, "select count(*) from spaced"), "100");
   }));
 
@@ -170,11 +170,11 @@ Deno.test("R23: a data directory that was moved behind a symlink is not used unt
     await Deno.symlink(`${dataDir}-big`, dataDir);
     primary.agent.process().signal("SIGCONT");
 
-    await untilTrouble(cluster, primary, /has moved to/);
+    await untilStatusMessage(cluster, primary, /has moved to/);
 
     await primary.killAgent();
     primary.restart();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
 
     // pg_ctl still finds the server through the symlink.
     await pgCtl(primary, "status");
@@ -186,7 +186,7 @@ Deno.test("a standby that has lost a tablespace waits for an operator to reiniti
   withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const location = join(cluster.root, "space");
     await Deno.mkdir(location);
-    await giveToNodes(location);
+    await chownToNodeUser(location);
     await cluster.node(1).query(`create tablespace space location '${location}'`);
     await cluster.node(1).query("create table spaced tablespace space as select 0");
     const standby = await cluster.add(2);
@@ -199,7 +199,7 @@ Deno.test("a standby that has lost a tablespace waits for an operator to reiniti
     }
     standby.restart();
 
-    await untilTrouble(cluster, standby, DISK_NOT_MOUNTED);
+    await untilStatusMessage(cluster, standby, DISK_NOT_MOUNTED);
 
     await runCtl(cluster, "node reinit 2 --yes --timeout 60");
     await cluster.settled();
@@ -217,7 +217,7 @@ Deno.test("an in-place tablespace survives a crash", () =>
 
     primary.killPostmaster();
 
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     assertEquals(await queryValue(primary, "select count(*) from spaced"), "1");
   }));
 

@@ -13,12 +13,12 @@ import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
-  freezeTitled,
-  reportGap,
+  freezeProcessByTitle,
+  reportDowntime,
   testUnderLoad,
-  untilTrouble,
+  untilStatusMessage,
   valueOn,
-} from "../../kits/postgres/hardship_kit.ts";
+} from "../../kits/postgres/fault_test_kit.ts";
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -45,8 +45,8 @@ testWithProxies(
     const sinceMs = performance.now();
     proxies.cut(before.primary);
 
-    assertNotEquals((await cluster.opened(before.epoch)).primary, before.primary);
-    await reportGap(ledger, sinceMs, "the primary's port cut");
+    assertNotEquals((await cluster.untilWritable(before.epoch)).primary, before.primary);
+    await reportDowntime(ledger, sinceMs, "the primary's port cut");
     assertEquals((await cluster.history())[0]?.reason, "unreachable");
     await cluster.settled();
   },
@@ -60,8 +60,8 @@ testWithProxies(
     // No connection gets past the message of 1 MB, because it stalls after 64 kB.
     proxies.limit(before.primary, 1 << 16);
 
-    await cluster.opened(before.epoch);
-    await reportGap(ledger, sinceMs, "streams that block");
+    await cluster.untilWritable(before.epoch);
+    await reportDowntime(ledger, sinceMs, "streams that block");
     assertEquals((await cluster.history())[0]?.reason, "unreachable");
     proxies.limit(before.primary, Infinity);
   },
@@ -74,12 +74,12 @@ Deno.test("R6: a primary cut off from its only standby continues alone, and a fa
 
     proxies.cut(primary);
     await primary.query("create table alone as select 1", CHANGE_TIMEOUT_MS);
-    assertEquals((await cluster.opened()).epoch, epoch);
+    assertEquals((await cluster.untilWritable()).epoch, epoch);
 
     const [standby] = await cluster.standbys();
     await runCtl(cluster, `failover ${standby?.id} --yes`);
 
-    const next = await cluster.opened(epoch);
+    const next = await cluster.untilWritable(epoch);
     assertNotEquals(next.primary.id, primary.id);
     assertEquals(await valueOn(next.primary, "table alone"), "1");
   });
@@ -92,12 +92,12 @@ testWithProxies(
     const [, target] = await bothStandbys(cluster);
 
     proxies.cut(before.primary);
-    await untilTrouble(cluster, target, POSTGRES_UNREACHABLE);
+    await untilStatusMessage(cluster, target, POSTGRES_UNREACHABLE);
     assertMatch(await runCtl(cluster, "failover status"), POSTGRES_UNREACHABLE);
 
     await runCtl(cluster, `failover ${target.id} --yes`);
 
-    assertEquals((await cluster.opened(before.epoch)).primary, target);
+    assertEquals((await cluster.untilWritable(before.epoch)).primary, target);
     await runCtl(cluster, "failover resume");
   },
 );
@@ -125,11 +125,11 @@ testUnderLoad(
   async ({ cluster, ledger, before }) => {
     const [, target] = await bothStandbys(cluster);
     await runCtl(cluster, "failover pause");
-    await freezeTitled(before.primary, new RegExp(`walsender ${roleName(target.id)} `));
+    await freezeProcessByTitle(before.primary, new RegExp(`walsender ${roleName(target.id)} `));
     await ledger.untilAcknowledged(20);
 
     await runCtl(cluster, `failover ${target.id} --yes`);
-    assertEquals((await cluster.opened(before.epoch)).primary, target);
+    assertEquals((await cluster.untilWritable(before.epoch)).primary, target);
     await runCtl(cluster, "failover resume");
   },
 );
@@ -203,13 +203,13 @@ Deno.test("a node whose PostgreSQL port is taken still votes and routes, reports
     {
       await using foreign = occupyPort(taken);
       taken.restart();
-      const { primary } = await cluster.opened(epoch);
+      const { primary } = await cluster.untilWritable(epoch);
       await untilAllReportTakenPort(cluster, taken);
 
       for (const { router } of cluster.nodes) {
         for (const port of [router.readWrite, router.readOnly]) {
           await until(async () => {
-            using session = await connectPostgres({ place: { host: "127.0.0.1", port } });
+            using session = await connectPostgres({ address: { host: "127.0.0.1", port } });
             assertEquals((await session.query("table kept")).rows, [["1"]]);
           }, { what: `the router port ${port} leads to the cluster` });
         }
@@ -250,7 +250,7 @@ for (const outage of ["power loss", "clean shutdown"]) {
       {
         await using _foreign = occupyPort(taken);
         for (const node of cluster.nodes) node.restart();
-        const { primary } = await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
+        const { primary } = await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
         assertEquals(await valueOn(primary, "table kept"), "1");
         await untilAllReportTakenPort(cluster, taken);
       }
@@ -269,7 +269,7 @@ Deno.test("a single node whose PostgreSQL port is taken reports it, and becomes 
       await untilAllReportTakenPort(cluster, primary);
     }
 
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     await primary.query("create table written ()");
   }));
 
@@ -324,7 +324,7 @@ for (const others of ["keep running", "crash too"]) {
       const killed = others === "keep running" ? [target] : cluster.nodes;
       await Promise.all(killed.map((node) => node.kill()));
       for (const node of killed) if (node !== target) node.restart();
-      assertEquals((await cluster.opened(epoch + 1, 40_000)).epoch, epoch + 2);
+      assertEquals((await cluster.untilWritable(epoch + 1, 40_000)).epoch, epoch + 2);
 
       proxies.limit(target, Infinity);
       target.restart();

@@ -9,18 +9,18 @@ import { setTimeout } from "node:timers/promises";
 import { listNames, nullIfMissing, present, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, mountDisk } from "../../kits/base/disk.ts";
 import { print } from "../../kits/base/print.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import {
   bothStandbys,
-  freezeTitled,
+  freezeProcessByTitle,
   LONG_STATEMENT_MS,
-  reportGap,
+  reportDowntime,
   testUnderLoad,
   untilFinding,
-  untilTrouble,
+  untilStatusMessage,
   valueOn,
-} from "../../kits/postgres/hardship_kit.ts";
+} from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readOrEmpty } from "../../kits/postgres/processes.ts";
@@ -39,7 +39,7 @@ async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }>
   await Deno.mkdir(path);
   await runTool(["mkfs.ext4", "-q", image, "400M"]);
   await runTool(["mount", "-o", "loop,errors=remount-ro", image, path]);
-  await giveToNodes(root);
+  await chownToNodeUser(root);
   return {
     path,
     async [Symbol.asyncDispose](): Promise<void> {
@@ -53,7 +53,7 @@ async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }>
 /** Waits for the next primary, and prints how long that took, for information only. */
 async function untilFailover(cluster: PgCluster, epoch: number): Promise<PgNode> {
   const sinceMs = performance.now();
-  const { primary } = await cluster.opened(epoch);
+  const { primary } = await cluster.untilWritable(epoch);
   print(`open after ${Math.round(performance.now() - sinceMs)} ms`);
   return primary;
 }
@@ -99,12 +99,12 @@ testWithMounts(
       using session = await before.primary.connect();
 
       // A hung disk also blocks reads, which a frozen file system allows.
-      await freezeTitled(before.primary, /: walsender/);
+      await freezeProcessByTitle(before.primary, /: walsender/);
       await session.query("set synchronous_commit = local; create table unsent ()");
       await setTimeout(STANDBY_LEAD_MS);
 
       await assertFailoverWhileFrozen({ cluster, before }, disk.path);
-      assertEquals((await cluster.opened(before.epoch)).primary.id, 2);
+      assertEquals((await cluster.untilWritable(before.epoch)).primary.id, 2);
     });
   },
 );
@@ -170,7 +170,7 @@ Deno.test("R9: a system error on all nodes causes no failover, even when a stand
     await session.query("select pg_sleep(10); create table survived ()", LONG_STATEMENT_MS);
 
     for (const node of [before.primary, ...await cluster.standbys()]) await limitProcesses(node, "4000");
-    assertEquals((await cluster.opened()).epoch, before.epoch);
+    assertEquals((await cluster.untilWritable()).epoch, before.epoch);
   }));
 
 for (const isPrimaryLost of [false, true]) {
@@ -180,12 +180,12 @@ for (const isPrimaryLost of [false, true]) {
       const standbys = await bothStandbys(cluster);
 
       for (const node of cluster.nodes) await removePosixMemory(node);
-      for (const standby of standbys) await untilTrouble(cluster, standby, /58P01/);
+      for (const standby of standbys) await untilStatusMessage(cluster, standby, /58P01/);
 
       if (isPrimaryLost) await primary.kill();
       const next = await untilFailover(cluster, epoch);
       await next.query("create table recovered ()");
-      assertEquals((await cluster.opened()).epoch, epoch + 1);
+      assertEquals((await cluster.untilWritable()).epoch, epoch + 1);
     }));
 }
 
@@ -275,13 +275,13 @@ testUnderLoad(
     const [standby] = await bothStandbys(cluster);
 
     await limitProcesses(standby, "1");
-    await untilTrouble(cluster, standby, /could not fork/);
+    await untilStatusMessage(cluster, standby, /could not fork/);
     await limitProcesses(standby, "4000");
 
     const sinceMs = performance.now();
     await limitProcesses(before.primary, "1");
-    await cluster.opened(before.epoch);
-    await reportGap(ledger, sinceMs, "a primary that can't fork");
+    await cluster.untilWritable(before.epoch);
+    await reportDowntime(ledger, sinceMs, "a primary that can't fork");
     assertMatch(JSON.stringify(await cluster.history()), /could not fork/);
   },
 );
@@ -307,7 +307,7 @@ testUnderLoad(
     const { size } = await Deno.stat(join(wal, name));
     await Deno.rename(join(wal, name), join(wal, "aside"));
     await runTool(["truncate", "-s", String(size), join(wal, name)]);
-    await giveToNodes(join(wal, name));
+    await chownToNodeUser(join(wal, name));
 
     standby.thaw();
     const logSinceDisconnect = (): string => standby.serverLog().split("terminating").at(-1) ?? "";

@@ -6,7 +6,13 @@
 import { assertEquals, assertNotMatch } from "@std/assert";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { bothStandbys, reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
+import {
+  bothStandbys,
+  reportDowntime,
+  testUnderLoad,
+  untilStatusMessage,
+  valueOn,
+} from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
@@ -55,8 +61,8 @@ testUnderLoad(
         using _readers = await blockReplay(primary, standbys.slice(-blockedCount), conflict);
 
         const sinceMs = await primary.kill();
-        assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
-        await reportGap(ledger, sinceMs, `failover, ${blockedCount} blocked by a ${kind}`);
+        assertEquals((await cluster.untilWritable(epoch)).epoch, epoch + 1);
+        await reportDowntime(ledger, sinceMs, `failover, ${blockedCount} blocked by a ${kind}`);
         primary.restart();
       }
     }
@@ -77,7 +83,7 @@ testUnderLoad(
     await before.primary.query(
       `select pg_terminate_backend(pid) from pg_stat_replication where usename = '${roleName(first.id)}'`,
     );
-    await untilTrouble(cluster, first, /Queries on this standby are blocking WAL replay/);
+    await untilStatusMessage(cluster, first, /Queries on this standby are blocking WAL replay/);
     await ledger.untilAcknowledged(20);
     for (const standby of standbys) {
       assertEquals(await valueOn(standby, countReaders), "1");
@@ -86,10 +92,10 @@ testUnderLoad(
     // Both streams break, so commits wait until a reader is terminated.
     const sinceMs = performance.now();
     await before.primary.query("select pg_terminate_backend(pid) from pg_stat_replication");
-    await reportGap(ledger, sinceMs, "both streams broken, both replays blocked");
+    await reportDowntime(ledger, sinceMs, "both streams broken, both replays blocked");
 
     await idle.query("select 1");
-    assertEquals((await cluster.opened()).epoch, before.epoch);
+    assertEquals((await cluster.untilWritable()).epoch, before.epoch);
   },
 );
 

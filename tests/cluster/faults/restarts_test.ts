@@ -1,7 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
+import { reportDowntime, testUnderLoad, untilStatusMessage, valueOn } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
@@ -23,7 +23,7 @@ for (const how of ["stopped", "killed"]) {
         });
         const sinceMs = performance.now();
         for (const node of cluster.nodes) if (node !== primary) node.restart();
-        await reportGap(ledger, sinceMs, `all ${how}, from the start`);
+        await reportDowntime(ledger, sinceMs, `all ${how}, from the start`);
 
         const next = await cluster.settled();
         assertEquals(next.epoch, epoch + 1);
@@ -53,7 +53,7 @@ testUnderLoad(
   async ({ cluster, before }) => {
     await runCtl(cluster, `restart ${before.primary.id} --in-place --yes`);
 
-    assertEquals((await cluster.opened(before.epoch)).primary, before.primary);
+    assertEquals((await cluster.untilWritable(before.epoch)).primary, before.primary);
     const [{ kind, reason } = {}] = await cluster.history();
     assertEquals([kind, reason], ["restart", "restart"]);
   },
@@ -80,7 +80,7 @@ Deno.test("T40: health fails on a subscription that would lose rows in a failove
     );
     await primary.query("alter subscription orders enable");
 
-    await untilTrouble(cluster, primary, /subscription "orders"/);
+    await untilStatusMessage(cluster, primary, /subscription "orders"/);
     const { code, out } = await tryCtl(cluster, "health");
     assertEquals(code, 1);
 

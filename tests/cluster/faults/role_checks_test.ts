@@ -8,7 +8,7 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { sendSignal } from "../../../base/mod.ts";
 import { STATES } from "../../kits/matrix/states.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { bothStandbys, freezeTitled, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, freezeProcessByTitle, untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
@@ -27,7 +27,7 @@ function untilStatus(node: PgNode, path: string, status: number): Promise<true> 
 
 /** Runs `check` with the standby's WAL receiver stopped, and then waits for the standby to recover. */
 async function whileReceiverIsFrozen(standby: PgNode, check: () => Promise<void>): Promise<void> {
-  const pid = await freezeTitled(standby, /: walreceiver/);
+  const pid = await freezeProcessByTitle(standby, /: walreceiver/);
   try {
     await check();
   } finally {
@@ -43,7 +43,7 @@ Deno.test("health checks fail on a standby that is connected but not working", (
 
     await t.step("when its WAL receiver is stalled", () =>
       whileReceiverIsFrozen(standby, async () => {
-        await untilTrouble(cluster, standby, STALLED);
+        await untilStatusMessage(cluster, standby, STALLED);
 
         assertEquals((await httpGet(primary, `/v1/restart?node=${other.id}`)).status, 409);
         await untilStatus(standby, "/replica", 503);
@@ -70,7 +70,7 @@ Deno.test("health checks fail on a standby that is connected but not working", (
       await standby.kill();
       standby.restart();
 
-      await untilTrouble(cluster, standby, /PostgreSQL is not accepting connections/);
+      await untilStatusMessage(cluster, standby, /PostgreSQL is not accepting connections/);
       await assertRejects(() => standby.query("select"));
       assertEquals((await httpGet(standby, "/replica")).status, 503);
       assertEquals(JSON.parse((await httpGet(standby, `/api/v1/nodes/${standby.id}`)).text).data.is_healthy, false);
@@ -86,7 +86,7 @@ Deno.test("health checks fail on a standby that is connected but not working", (
       await until(cascades, { what: "one standby streams from the other" });
 
       await whileReceiverIsFrozen(other, async () => {
-        await untilTrouble(cluster, other, STALLED);
+        await untilStatusMessage(cluster, other, STALLED);
         await untilStatus(other, "/replica", 503);
       });
     });

@@ -4,7 +4,7 @@
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 
@@ -13,7 +13,7 @@ const writableOnMessage = (nodeId: number): RegExp => new RegExp(`Writable on no
 /** Repeats a read-only block until its output matches, because one node's view can lag behind another's. */
 export async function untilBlockShows(node: PgNode, block: string, expected: RegExp): Promise<void> {
   await until(async () => {
-    assertMatch(await runBesideNode(node.agent, block), expected);
+    assertMatch(await runShellOnNode(node.agent, block), expected);
     return true;
   }, { what: `the runbook's diagnosis shows ${expected}` });
 }
@@ -22,7 +22,7 @@ export async function untilBlockShows(node: PgNode, block: string, expected: Reg
 export async function untilBlockShowsRecovery(cluster: PgCluster, block: string): Promise<void> {
   const { primary } = await cluster.settled();
   await until(async () => {
-    const output = await runBesideNode(primary.agent, block);
+    const output = await runShellOnNode(primary.agent, block);
     assertMatch(output, writableOnMessage(primary.id));
     assertEquals([...output.matchAll(/ {2}streaming\b/g)].length, cluster.nodes.length - 1, output);
     return true;

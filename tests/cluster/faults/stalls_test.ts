@@ -9,13 +9,13 @@ import { AGENT_UNREACHABLE_TEXT } from "../../../server/status/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
-  freezeTitled,
-  reportGap,
+  freezeProcessByTitle,
+  reportDowntime,
   testUnderLoad,
   untilFinding,
-  untilTrouble,
+  untilStatusMessage,
   valueOn,
-} from "../../kits/postgres/hardship_kit.ts";
+} from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readersOf, routedTo } from "../../kits/postgres/router_kit.ts";
@@ -29,7 +29,7 @@ function stall(ms: number): Promise<void> {
 
 /** Kills a child of the postmaster, which crashes the server. */
 function killBackend(node: PgNode): Promise<void> {
-  return freezeTitled(node, /: walwriter/).then((pid) => sendSignal(pid, "SIGKILL"));
+  return freezeProcessByTitle(node, /: walwriter/).then((pid) => sendSignal(pid, "SIGKILL"));
 }
 
 testUnderLoad(
@@ -46,8 +46,8 @@ testUnderLoad(
     assertEquals(await cluster.settled(), before);
 
     const sinceMs = before.primary.freezePostgres();
-    await cluster.opened(before.epoch);
-    await reportGap(ledger, sinceMs, "PostgreSQL frozen");
+    await cluster.untilWritable(before.epoch);
+    await reportDowntime(ledger, sinceMs, "PostgreSQL frozen");
     assertEquals((await cluster.history())[0]?.reason, "postmaster_hung");
   },
 );
@@ -81,8 +81,8 @@ for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as co
       const sinceMs = performance.now();
       await killBackend(before.primary);
 
-      assertEquals((await cluster.opened(before.epoch)).primary, before.primary);
-      await reportGap(ledger, sinceMs, `crash in ${what}`);
+      assertEquals((await cluster.untilWritable(before.epoch)).primary, before.primary);
+      await reportDowntime(ledger, sinceMs, `crash in ${what}`);
       assertEquals((await cluster.history())[0]?.kind, "restart");
       assert((await cluster.view()).paused);
     },
@@ -100,7 +100,7 @@ testUnderLoad("R33: a primary that is shut down by hand during a pause stays dow
   assertEquals(before.primary.postmaster(), null);
 
   await runCtl(cluster, "failover resume");
-  await cluster.opened(before.epoch);
+  await cluster.untilWritable(before.epoch);
 });
 
 Deno.test("R33: commands that a pause blocks are rejected with a hint to resume failover", () =>
@@ -115,11 +115,11 @@ Deno.test("R33: commands that a pause blocks are rejected with a hint to resume 
     await Deno.remove(`${primary.dataDir}/pg_notify`, { recursive: true });
     primary.killPostmaster();
     await untilFinding(cluster, /^restart$/);
-    await untilTrouble(cluster, primary, /did not start/);
+    await untilStatusMessage(cluster, primary, /did not start/);
     assertMatch((await tryCtl(cluster, "failover --yes")).err, /pgraft ctl failover resume/);
 
     await runCtl(cluster, "failover resume");
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
   }));
 
 testUnderLoad(
@@ -141,7 +141,7 @@ testUnderLoad(
 Deno.test("R7: an idle primary is not deposed while its agent restarts", () =>
   withPgCluster({}, async (cluster) => {
     const before = await cluster.settled();
-    await cluster.lead((await bothStandbys(cluster))[0].agent);
+    await cluster.transferLeadership((await bothStandbys(cluster))[0].agent);
 
     before.primary.agent.freeze();
     await stall(5000);
@@ -155,10 +155,10 @@ testUnderLoad(
   { size: 2, witness: true },
   async ({ cluster, ledger, before }) => {
     const standby = present((await cluster.standbys())[0], "a standby");
-    await cluster.lead(before.primary.agent);
+    await cluster.transferLeadership(before.primary.agent);
 
     const sinceMs = standby.freeze();
-    await reportGap(ledger, sinceMs, "two database nodes, the standby frozen");
+    await reportDowntime(ledger, sinceMs, "two database nodes, the standby frozen");
     assert((await cluster.view()).sync?.degraded);
 
     standby.thaw();
@@ -189,7 +189,7 @@ Deno.test("R9: a standby with a frozen postmaster receives no read connections, 
     const [frozen, other] = await bothStandbys(cluster);
 
     const pid = freezePostmaster(frozen);
-    await untilTrouble(cluster, frozen, CONNECTIONS_HANG);
+    await untilStatusMessage(cluster, frozen, CONNECTIONS_HANG);
 
     const response = await frozen.agent.client.fetchUnauthenticated("/replica");
     await response.body?.cancel();

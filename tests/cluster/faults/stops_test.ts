@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { present, removeIfExists } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
-import { untilFinding, valueOn } from "../../kits/postgres/hardship_kit.ts";
+import { untilFinding, valueOn } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PrimaryEpoch, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
@@ -53,7 +53,7 @@ async function untilStreaming(cluster: PgCluster): Promise<PrimaryEpoch> {
   await until(async () => (await cluster.view()).members.some(({ state }) => state === "streaming") || null, {
     what: "the standby streams",
   });
-  return await cluster.opened();
+  return await cluster.untilWritable();
 }
 
 Deno.test("R30: in mode off, a stopping primary's node waits for the seal, so that a standby can take over", () =>
@@ -73,7 +73,7 @@ Deno.test("R30: in mode off, a stopping primary's node waits for the seal, so th
       .finally(() => Deno.kill(pid, "SIGCONT"));
     await stopping;
 
-    assertEquals((await cluster.opened(epoch)).primary, standby);
+    assertEquals((await cluster.untilWritable(epoch)).primary, standby);
   }));
 
 Deno.test("R30: in mode off, a primary that has lost its disk is replaced by a forced failover", () =>
@@ -85,5 +85,5 @@ Deno.test("R30: in mode off, a primary that has lost its disk is replaced by a f
     await untilFinding(cluster, /^commits_may_be_missing$/);
 
     await runCtl(cluster, "failover --allow-data-loss --yes");
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
   }));

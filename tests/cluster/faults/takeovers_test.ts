@@ -9,7 +9,7 @@ import { present } from "../../../base/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, testUnderLoad } from "../../kits/postgres/fault_test_kit.ts";
 import { runTool } from "../../kits/programs.ts";
 
 testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
@@ -26,7 +26,7 @@ testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
   await untilLogged(primary, /was not promoted within/);
 
   await Deno.readFile(pipe);
-  assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
+  assertEquals((await cluster.untilWritable(epoch)).epoch, epoch + 1);
 });
 
 testUnderLoad(
@@ -51,7 +51,7 @@ testUnderLoad(
     await cluster.settled();
 
     await primary.kill();
-    assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
+    assertEquals((await cluster.untilWritable(epoch)).epoch, epoch + 1);
     primary.restart();
   },
 );
@@ -75,7 +75,7 @@ testUnderLoad(
     }
 
     await primary.kill();
-    assert((await cluster.opened(epoch)).primary !== primary);
+    assert((await cluster.untilWritable(epoch)).primary !== primary);
 
     sessions.dispose();
     primary.restart();
@@ -104,7 +104,7 @@ testUnderLoad(
     });
 
     primary.restart();
-    assert((await cluster.opened(epoch)).primary !== broken);
+    assert((await cluster.untilWritable(epoch)).primary !== broken);
     await Deno.chmod(walDirectory, 0o700);
   },
 );

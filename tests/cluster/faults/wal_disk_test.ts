@@ -7,10 +7,15 @@ import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert"
 import { basename, dirname, join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, onPrimary, untilRestorable, withRestoredCluster } from "../../kits/postgres/backup_kit.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
+import {
+  createTestRepository,
+  onPrimary,
+  untilRestorable,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
-import { bothStandbys } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys } from "../../kits/postgres/fault_test_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
@@ -61,7 +66,7 @@ testWithMounts("WAL stays on its own disk through a failover, a rewind, clones a
         // A rewind keeps the WAL directory.
         const originalWal = await realWalPath(oldPrimary);
         await killWithUnreplicatedWal(scenario, 1);
-        await cluster.opened(scenario.before.epoch);
+        await cluster.untilWritable(scenario.before.epoch);
         oldPrimary.restart();
         await cluster.settled();
         assertMatch(oldPrimary.agent.process().output(), AGENT.rewound);
@@ -95,14 +100,14 @@ testWithMounts("WAL stays on its own disk through a failover, a rewind, clones a
         await primary.kill();
         await Deno.remove(await realWalPath(primary), { recursive: true });
         primary.restart();
-        assertNotEquals((await cluster.opened(epoch)).primary.id, primary.id);
+        assertNotEquals((await cluster.untilWritable(epoch)).primary.id, primary.id);
         const next = await cluster.settled();
         await untilOnlyWal(primary, diskOf(primary));
 
         // The primary's WAL disk fills up.
         const filler = join(diskOf(next.primary), "filler");
         await fillDisk(filler);
-        assertNotEquals((await cluster.opened(next.epoch)).primary.id, next.primary.id);
+        assertNotEquals((await cluster.untilWritable(next.epoch)).primary.id, next.primary.id);
         await Deno.remove(filler);
         await cluster.settled();
       }, "light"),
@@ -131,7 +136,7 @@ testWithMounts("existing WAL moves to wal_dir and back, even after a crash durin
       await node.kill();
       const unfinished = join(disk.path, "pgraft-wal-00000000");
       await Deno.mkdir(unfinished);
-      await giveToNodes(unfinished);
+      await chownToNodeUser(unfinished);
       await Deno.symlink(unfinished, `${wal}.pgraft-new`);
       await Deno.rename(wal, `${wal}.pgraft-old`);
       node.restart();
@@ -155,7 +160,7 @@ async function untilStreamsWithoutClone(cluster: PgCluster, node: PgNode): Promi
 }
 
 testWithMounts("a backup of a cluster with WAL disks is restored onto WAL disks", async () => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   await using source = await mountVolume();
   await withPgCluster({ size: 1, flags: { ...target.flags, "postgresql-wal-dir": source.path } }, async (cluster) => {
     await onPrimary(cluster, "insert into ledger values (1, 7)");

@@ -9,16 +9,16 @@ import { join } from "node:path";
 import { removeIfExists } from "../../../base/mod.ts";
 import { slotName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { finishSegments, makeTestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { createTestRepository, finishSegments, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {
   bothStandbys,
-  freezeTitled,
+  freezeProcessByTitle,
   testUnderLoad,
   valueOn,
   walEndOf,
   writeWal,
-} from "../../kits/postgres/hardship_kit.ts";
+} from "../../kits/postgres/fault_test_kit.ts";
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -46,14 +46,14 @@ async function rejoinOldPrimaryLate(
 ): Promise<void> {
   const { cluster, before: { primary: oldPrimary, epoch } } = scenario;
   await killWithUnreplicatedWal(scenario, 1);
-  await writeWal((await cluster.opened(epoch)).primary, megabytes);
+  await writeWal((await cluster.untilWritable(epoch)).primary, megabytes);
   await beforeRestart?.();
   oldPrimary.restart();
   await cluster.settled(SETTLE_MS);
 }
 
 async function withArchive(run: (scenario: FaultUnderLoad) => Promise<void>): Promise<void> {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   await withPgCluster({ flags: target.flags, parameters: SLOTS_ONLY }, async (cluster) => {
     await untilRestorable(cluster);
     await underLoad(cluster, run, "light");
@@ -63,7 +63,7 @@ async function withArchive(run: (scenario: FaultUnderLoad) => Promise<void>): Pr
 /** Waits until the archive has all WAL so far, and has the primary give up what it keeps for an absent node. */
 async function moveWalToArchive(cluster: PgCluster, absent: PgNode): Promise<void> {
   await untilRestorable(cluster);
-  const { primary } = await cluster.opened();
+  const { primary } = await cluster.untilWritable();
   await valueOn(primary, "checkpoint");
   await valueOn(primary, `select pg_drop_replication_slot('${slotName(absent.id)}')`);
   await writeWal(primary, 64);
@@ -113,7 +113,7 @@ Deno.test("R41: a standby that has missed a failover and much WAL catches up fro
   }));
 
 Deno.test("R41: a second site catches up from the archive after a long outage", async () => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   const flagsOf = (id: number): Record<string, string> => id > 2 ? { "node-site": "west" } : {};
   await withPgCluster({ size: 4, flagsOf, flags: target.flags, parameters: SLOTS_ONLY }, async (cluster) => {
     const { primary } = await cluster.settled();
@@ -146,7 +146,7 @@ Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
     await removeIfExists(join(oldPrimary.dataDir, "pg_wal", first));
 
     for (const node of standbys) node.restart();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     oldPrimary.restart();
     await cluster.settled(SETTLE_MS);
 
@@ -171,7 +171,7 @@ testUnderLoad("R41: one clone suffices, however much WAL is written before the s
   await Deno.remove(standby.dataDir, { recursive: true });
   standby.restart();
 
-  await freezeTitled(standby, /: startup/);
+  await freezeProcessByTitle(standby, /: startup/);
   await writeWal(primary, 1280);
   standby.thaw();
 
@@ -185,7 +185,7 @@ testUnderLoad("R41: a slow standby is not cloned after a bulk load", {
 }, async ({ cluster, before }) => {
   const standbys = await cluster.standbys();
   const clones = standbys.map(countClones);
-  for (const standby of standbys) await freezeTitled(standby, /: walreceiver/);
+  for (const standby of standbys) await freezeProcessByTitle(standby, /: walreceiver/);
 
   // Writes 1,800 MB of WAL that neither standby receives.
   await valueOn(

@@ -6,7 +6,7 @@
 import { assert } from "@std/assert";
 import { parseLsn } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { walEndOf } from "../../kits/postgres/hardship_kit.ts";
+import { walEndOf } from "../../kits/postgres/fault_test_kit.ts";
 import type { PgCluster, PgNode, PrimaryEpoch } from "../../kits/postgres/mod.ts";
 import {
   assertSameRows,
@@ -73,7 +73,7 @@ const CHANGE_KINDS: readonly (readonly [string, (round: Round) => Promise<void>]
     const { cluster, primary, epoch, standbys, untilReplaced } = round;
     await untilSlotCopied(standbys);
     primary.freeze();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     // A subscriber ignores connect_timeout, so it may wait for the frozen node.
     primary.thaw();
     await untilReplaced();
@@ -114,7 +114,7 @@ Deno.test(`a subscriber stays consistent through ${CHANGES} changes of primary o
       const [name, change] = CHANGE_KINDS[index % CHANGE_KINDS.length] ?? [];
       assert(chosen && change);
       const untilReplaced = async (): Promise<void> => {
-        await cluster.opened(epoch);
+        await cluster.untilWritable(epoch);
         await untilDelivered(subscribed);
       };
 

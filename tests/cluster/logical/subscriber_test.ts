@@ -42,13 +42,13 @@ Deno.test("a subscriber gets exactly the primary's rows through a switchover and
     await switchOverTo(target);
     await untilDelivered(subscribed);
 
-    const { primary, epoch } = await cluster.opened();
+    const { primary, epoch } = await cluster.untilWritable();
     const standbys = await cluster.standbys();
     await assertDoctorFixesPlainSlot(primary);
 
     await untilSlotCopied(standbys);
     await killWithUnsentRow(primary, standbys);
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     // The killed node stays down, and must not stall the subscriber.
     await untilDelivered(subscribed);
     await assertSameRows(subscribed);

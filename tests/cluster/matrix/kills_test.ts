@@ -14,7 +14,7 @@ import { print } from "../../kits/base/print.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
-import { reportGap, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+import { reportDowntime, testUnderLoad } from "../../kits/postgres/fault_test_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, post, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
@@ -45,7 +45,7 @@ const rewind: Operation = async (scenario, arm) => {
     1,
     "create table if not exists diverged (a int); insert into diverged values (1)",
   );
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
   arm(primary);
   primary.restart();
 };
@@ -98,9 +98,11 @@ async function killAfter(
       ? (primary?.epoch ?? 0) > before.epoch
       : members.every(({ open, state }) => open || state === "streaming");
     return isDone || null;
-  }, { what: "the work is done", vain: () => killedAfter() === null ? null : new Error("killed") }).catch((error) => {
-    if (killedAfter() === null) throw error;
-  });
+  }, { what: "the work is done", abortIf: () => killedAfter() === null ? null : new Error("killed") }).catch(
+    (error) => {
+      if (killedAfter() === null) throw error;
+    },
+  );
   await untilRecovered(cluster);
 
   const disarm = (): string | null => {
@@ -114,7 +116,7 @@ async function killAfter(
   const what = disarm() ?? earlier;
   if (what !== null) return { kind: "killed", step: what };
 
-  const hasOtherWon = operation === takeover && (await cluster.opened()).primary.id !== armedId;
+  const hasOtherWon = operation === takeover && (await cluster.untilWritable()).primary.id !== armedId;
   return { kind: hasOtherWon ? "other_winner" : "no_more_steps" };
 }
 
@@ -183,8 +185,8 @@ for (const size of [1, 3]) {
       for (const node of cluster.nodes) await Deno.remove(pipeOf(node));
       winner.restart();
 
-      await cluster.opened(before.epoch);
-      await reportGap(ledger, sinceMs, `a kill during a promotion, on ${size}`);
+      await cluster.untilWritable(before.epoch);
+      await reportDowntime(ledger, sinceMs, `a kill during a promotion, on ${size}`);
       await cluster.settled();
       assert(!AGENT.cloning.test(winner.agent.process().output()));
     },

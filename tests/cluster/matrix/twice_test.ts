@@ -1,5 +1,5 @@
 import { STATES } from "../../kits/matrix/mod.ts";
-import { reportGap, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+import { reportDowntime, testUnderLoad } from "../../kits/postgres/fault_test_kit.ts";
 
 for (const size of [1, 3]) {
   testUnderLoad(
@@ -17,8 +17,8 @@ for (const size of [1, 3]) {
 
         const sinceMs = performance.now();
         primary.killPostmaster();
-        ({ primary, epoch } = await cluster.opened(epoch));
-        await reportGap(ledger, sinceMs, `the ${crash} crash among subtransactions, on ${size}`);
+        ({ primary, epoch } = await cluster.untilWritable(epoch));
+        await reportDowntime(ledger, sinceMs, `the ${crash} crash among subtransactions, on ${size}`);
       }
 
       await cluster.settled();

@@ -13,7 +13,7 @@ import {
   type WireAddress,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
-import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 const CHANGE_TIMEOUT_MS = 90_000;
 /** Long enough for a new member to clone. */
@@ -30,7 +30,7 @@ async function underGrowingLoad(
 
   await run(ledger, hosts);
   await ledger.untilAcknowledged(ROWS);
-  assertSound(await checkLedger(cluster, ledger));
+  assertLedgerIntact(await checkLedger(cluster, ledger));
 }
 
 async function addNode(cluster: PgCluster, hosts: WireAddress[], id: number): Promise<void> {
@@ -45,7 +45,7 @@ async function retire(cluster: PgCluster, node: PgNode): Promise<void> {
   if (primary === node) {
     const options = { timeoutMs: CHANGE_TIMEOUT_MS };
     await node.agent.client.request("POST", "/v1/switchover", {}, options);
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     await cluster.settled();
   }
 
@@ -76,7 +76,7 @@ Deno.test("a cluster that has grown to five nodes survives the loss of two", () 
       const { primary, epoch } = await cluster.settled();
       const [standby] = await cluster.standbys();
       await Promise.all([primary.kill(), standby?.kill()]);
-      await cluster.opened(epoch);
+      await cluster.untilWritable(epoch);
       await ledger.untilAcknowledged(ROWS);
 
       primary.restart();

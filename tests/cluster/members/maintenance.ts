@@ -106,7 +106,7 @@ export const MAINTENANCE_SCENARIOS: readonly PgTestScenario[] = [
       const maintenancePath = `/v1/nodes/${primary.id}/maintenance`;
 
       await put(primary, maintenancePath, { maintenance: true });
-      const next = await cluster.opened(epoch);
+      const next = await cluster.untilWritable(epoch);
       assert(next.primary !== primary);
       await cluster.settled();
 

@@ -27,7 +27,7 @@ async function passwordOf({ agent }: PgNode): Promise<{ user: string; password: 
 /** Reads a file from a server, as pg_rewind does. Returns "t" on success, or the error. */
 async function tryReadFile({ port }: PgNode, login: { user: string; password: string }): Promise<string> {
   try {
-    using session = await connectPostgres({ place: { host: "127.0.0.1", port, ...login } });
+    using session = await connectPostgres({ address: { host: "127.0.0.1", port, ...login } });
     const { rows } = await session.query("select length(pg_read_binary_file('global/pg_control')) > 0");
     return String(rows);
   } catch (error) {
@@ -63,7 +63,7 @@ const REMOVED: PgTestScenario = [
     assertEquals(await tryReadFile(primary, stolen), "t");
 
     // A request that goes to a frozen leader has an unknown outcome, which is not the subject here.
-    await cluster.lead(primary.agent);
+    await cluster.transferLeadership(primary.agent);
     // The frozen agent does not learn of its removal, and its PostgreSQL keeps running.
     standby.agent.freeze();
     const { id } = standby;
@@ -221,7 +221,7 @@ async function recoverFromLostQuorum(cluster: PgCluster): Promise<void> {
   const recovered = await run(`recover --lost ${bothIds}`);
   assertEquals(recovered.code, 0, recovered.text);
 
-  const next = await cluster.opened(epoch);
+  const next = await cluster.untilWritable(epoch);
   assertEquals(next.primary, survivor);
   // PostgreSQL accepts connections a moment after the cluster has recorded the new primary.
   await until(() => countKept(survivor), { what: "the survivor accepts connections" });

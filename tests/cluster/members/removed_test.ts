@@ -21,7 +21,7 @@ Deno.test("a former member cannot keep its role by locking it", () =>
 
     // One role is locked by a prepared transaction, and the other by an open one.
     using session = await connectPostgres({
-      place: { host: "127.0.0.1", port: primary.port },
+      address: { host: "127.0.0.1", port: primary.port },
       user: "pgraft_replication_9",
     });
     await session.query(
@@ -40,7 +40,7 @@ Deno.test("a standby terminates the stream of a role that was dropped while its 
     using _stream = await until(
       () =>
         connectPostgres({
-          place: { host: "127.0.0.1", port: standby.port },
+          address: { host: "127.0.0.1", port: standby.port },
           user: "leaver",
           isReplication: true,
         }),

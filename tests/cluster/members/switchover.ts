@@ -117,7 +117,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: false });
 
       // A frozen leader would refuse nothing, and an election may outlast the request.
-      await cluster.lead(primary.agent);
+      await cluster.transferLeadership(primary.agent);
       other.freeze();
       try {
         await until(async () => {
@@ -166,7 +166,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       }
       primary.killPostmaster();
 
-      assertEquals((await cluster.opened(before.epoch)).primary, primary);
+      assertEquals((await cluster.untilWritable(before.epoch)).primary, primary);
       assertEquals((await cluster.history())[0]?.kind, "restart");
       assertEquals((await post(through, "/v1/resume", {})).kind, "ok");
     },

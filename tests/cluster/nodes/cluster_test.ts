@@ -14,7 +14,7 @@ import {
   until,
   withCluster,
 } from "../../kits/nodes/mod.ts";
-import { getMembers, getStatus, logOf, untilWritable, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { getMembers, getStatus, logOf, untilLogged, untilWritable } from "../../kits/nodes/node_kit.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
 
 Deno.test("three nodes that start simultaneously form one cluster, which keeps its data when all are killed", () =>
@@ -217,7 +217,7 @@ Deno.test("a second SIGTERM makes a node exit immediately", () =>
     for (const node of cluster.nodes) if (node !== leader) node.freeze();
 
     leader.process().signal("SIGTERM");
-    await untilWritten(leader, /code=node_stopping/);
+    await untilLogged(leader, /code=node_stopping/);
     leader.process().signal("SIGTERM");
 
     const { code } = await leader.process().ended;
@@ -236,7 +236,7 @@ Deno.test("a node without a quorum shuts down cleanly on SIGTERM", () =>
     await Promise.all(others.map((node) => node.kill()));
     await candidate.kill();
     candidate.restart();
-    await untilWritten(candidate, SERVE.apiReady);
+    await untilLogged(candidate, SERVE.apiReady);
 
     assertEquals(await candidate.terminate(), 0);
   }));

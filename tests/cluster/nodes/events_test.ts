@@ -7,7 +7,7 @@ import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { readEvents } from "../../../base/mod.ts";
 import { type ClusterNode, okValue, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
-import { untilWritten } from "../../kits/nodes/node_kit.ts";
+import { untilLogged } from "../../kits/nodes/node_kit.ts";
 
 const leaderEventMessage = (nodeId: number): string => `node${nodeId} is the Raft leader`;
 const leaderEventWithTermMessage = (nodeId: number): string => `leader node${nodeId} is the Raft leader in term`;
@@ -116,11 +116,11 @@ Deno.test("the audit log records changes with their caller, and without secrets"
     okValue(await client.put("key", secret));
 
     const node = cluster.node(1);
-    await untilWritten(
+    await untilLogged(
       node,
       /audit: .*code=audit_write caller="token token_file" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
     );
-    await untilWritten(node, /call="POST \/v1\/config" request="?parameters=\(primary_conninfo\)"? outcome=\w+/);
+    await untilLogged(node, /call="POST \/v1\/config" request="?parameters=\(primary_conninfo\)"? outcome=\w+/);
     assertEquals(node.output().includes(secret), false);
     assertEquals(node.output().includes("/v1/kv/key"), false);
   }));

@@ -8,7 +8,7 @@ import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
-import { giveToNodes, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 
 const HOST = "127.0.0.1";
 const TOKEN = "a-token-of-some-length";
@@ -48,7 +48,7 @@ async function withTestNode(isTls: boolean, run: (testNode: TestNode) => Promise
     const certificate = await authority.issue("node");
     const tokenFile = join(directory, "token");
     await Deno.writeTextFile(tokenFile, TOKEN, { mode: 0o600 });
-    await giveToNodes(tokenFile);
+    await chownToNodeUser(tokenFile);
     const [raft = 0, port = 0] = allocatePorts(2);
 
     await using node = startProcess({

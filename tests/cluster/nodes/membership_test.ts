@@ -9,15 +9,15 @@ import { pathExists, present } from "../../../base/mod.ts";
 import { AUTO_TLS_DIRECTORY } from "../../../server/platform/config/derived_defaults.ts";
 import type { NodeJson } from "../../../server/status/schemas.ts";
 import {
+  chownToNodeUser,
   type ClusterNode,
-  giveToNodes,
   okValue,
   RUN_PGRAFT,
   startProcess,
   until,
   withCluster,
 } from "../../kits/nodes/mod.ts";
-import { getMembers, getStatus, unreadyReason, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { getMembers, getStatus, unreadyReason, untilLogged } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 import { RECOVER } from "../../wording/patterns/recover.ts";
@@ -94,7 +94,7 @@ Deno.test("a node that joins and is then removed reports its removal, and reject
     // The removal survives a restart.
     assertEquals(await fourth.terminate(), 0);
     fourth.restart();
-    await untilWritten(fourth, MEMBERS.servingAfterRemoval);
+    await untilLogged(fourth, MEMBERS.servingAfterRemoval);
     assertMatch(await unreadyReason(fourth), /removed/);
     assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
     assertEquals(await fourth.terminate(), 0);
@@ -116,7 +116,7 @@ Deno.test(
       const peers = cluster.nodes.map(({ raft }) => raft).join(",");
       const secret = join(node1.directory, "..", "another-secret");
       await Deno.writeTextFile(secret, crypto.randomUUID(), { mode: 0o600 });
-      await giveToNodes(secret);
+      await chownToNodeUser(secret);
 
       const cases: [mismatch: string, flags: Record<string, string | null>, error: RegExp][] = [
         [
@@ -132,7 +132,7 @@ Deno.test(
       ];
       for (const [index, [what, flags, pattern]] of cases.entries()) {
         const joiner = cluster.add(10 + index, { "cluster-join": peers, ...flags });
-        await untilWritten(joiner, pattern);
+        await untilLogged(joiner, pattern);
         const { state, waiting_for } = await getStatus(joiner);
         assertEquals(state, "joining", what);
         assertMatch(waiting_for ?? "", pattern);
@@ -149,7 +149,7 @@ Deno.test(
         "node-data-dir": `${node2.directory}-fresh`,
         "raft-listen": node2.raft,
       });
-      await untilWritten(
+      await untilLogged(
         initialMember,
         /Waiting for node 1, 3 to bootstrap the cluster; .*the cluster secrets do not match/,
       );

@@ -8,7 +8,7 @@ import { present } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { canSetClocks, withClocks } from "../../kits/nodes/clock_kit.ts";
 import { withCluster } from "../../kits/nodes/mod.ts";
-import { getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { getStatus, untilLogged } from "../../kits/nodes/node_kit.ts";
 
 Deno.test({
   name: "a duplicate node name or a large clock skew (needs libfaketime)",
@@ -22,12 +22,12 @@ Deno.test({
         const wrongClock = /clock is \S+ ahead of that of node ?1\. Run/;
 
         await t.step("keeps a new node from joining until it is corrected", async () => {
-          await untilWritten(cluster.add(2, duplicateNameFlags), takenName);
+          await untilLogged(cluster.add(2, duplicateNameFlags), takenName);
           await cluster.node(2).kill();
 
           await set(2, "+1d");
           const node = cluster.add(2, joinFlags);
-          await untilWritten(node, wrongClock);
+          await untilLogged(node, wrongClock);
           assertEquals((await getStatus(node)).state, "joining");
 
           await set(2, "+0");
@@ -40,8 +40,8 @@ Deno.test({
           await set(2, "+1d");
 
           const node = cluster.add(2, { ...duplicateNameFlags, "raft-listen": member.raft });
-          await untilWritten(node, takenName);
-          await untilWritten(node, wrongClock);
+          await untilLogged(node, takenName);
+          await untilLogged(node, wrongClock);
           await node.ready();
         });
 
@@ -54,7 +54,7 @@ Deno.test({
           );
 
           for (const node of initialMembers) {
-            await untilWritten(node, /Node name db is already used/);
+            await untilLogged(node, /Node name db is already used/);
             assertEquals((await getStatus(node)).state, "bootstrapping");
           }
         });

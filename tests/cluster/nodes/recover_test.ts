@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { okValue, until, withCluster } from "../../kits/nodes/mod.ts";
-import { getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { getStatus, untilLogged } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 
@@ -52,7 +52,7 @@ Deno.test("recover lets one of three nodes continue alone, and the lost nodes ca
     okValue(await survivor.client.put("kept", "2"));
 
     for (const node of lost) node.restart();
-    for (const node of lost) await untilWritten(node, MEMBERS.nodeRemoved);
+    for (const node of lost) await untilLogged(node, MEMBERS.nodeRemoved);
 
     // Together the lost nodes are a quorum of the old membership, but they remember their removal.
     await survivor.kill();
@@ -62,7 +62,7 @@ Deno.test("recover lets one of three nodes continue alone, and the lost nodes ca
     }
 
     for (const node of lost) {
-      await untilWritten(node, MEMBERS.servingAfterRemoval);
+      await untilLogged(node, MEMBERS.servingAfterRemoval);
       const put = await node.client.put("kept", "3");
       assert(put.kind === "refused", JSON.stringify(put));
       assertMatch(put.detail, /was removed/);

@@ -18,7 +18,7 @@ import { generateClusterSecret } from "../../../server/members/credentials/secre
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
-import { getMembers, getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { getMembers, getStatus, untilLogged } from "../../kits/nodes/node_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 
 /** How many requests `tryAllRequests()` makes. */
@@ -151,7 +151,7 @@ Deno.test("a removed machine cannot authenticate with the files on its disk, und
 
       okValue(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
 
-      await untilWritten(removed, MEMBERS.nodeRemoved);
+      await untilLogged(removed, MEMBERS.nodeRemoved);
       assertEquals((await getStatus(removed)).state, "removed");
       await removed.kill();
 

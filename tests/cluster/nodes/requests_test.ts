@@ -8,7 +8,14 @@ import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
 import { markDirectory } from "../../../server/platform/state/data_directory.ts";
-import { type ClusterNode, giveToNodes, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import {
+  chownToNodeUser,
+  type ClusterNode,
+  type NodeCluster,
+  okValue,
+  until,
+  withCluster,
+} from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
@@ -30,7 +37,7 @@ async function leaveTermOnly(directory: string, id: number): Promise<void> {
   const hardState = { term: 1, votedFor: 0, commit: 0 };
   await store.append({ hardState, entries: [] });
   await store.close();
-  await giveToNodes(directory);
+  await chownToNodeUser(directory);
 }
 
 Deno.test(

@@ -6,7 +6,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { giveToNodes, RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { tryTool } from "../../kits/programs.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
 
@@ -96,7 +96,7 @@ Deno.test({
   fn: () =>
     withFixture(async (fixture) => {
       const { root, config, secret } = fixture;
-      await giveToNodes(secret);
+      await chownToNodeUser(secret);
       assertEquals((await serveCheck(fixture)).code, 0);
 
       await Deno.chmod(config, 0o666);
@@ -106,7 +106,7 @@ Deno.test({
       await Deno.chmod(config, 0o644);
 
       // The owner of the directory could replace the file, so root switches to no other user than that owner.
-      await giveToNodes(root);
+      await chownToNodeUser(root);
       assertEquals((await serveCheck(fixture)).code, 0);
       const otherUser = await serveCheck(fixture, "--postgresql-os-user=daemon");
       assertEquals(otherUser.code, 1, otherUser.output);
@@ -119,7 +119,7 @@ Deno.test({
   ignore: !IS_ROOT,
   fn: () =>
     withFixture(async ({ root, config, secret }) => {
-      await giveToNodes(secret);
+      await chownToNodeUser(secret);
       // As /usr/local/sbin often is: empty, and the first place where root's shell looks for programs.
       const victim = join(root, "node");
       await Deno.mkdir(victim, { mode: 0o755 });
@@ -132,7 +132,7 @@ Deno.test({
         return (await Deno.stat(victim)).uid;
       };
 
-      await giveToNodes(config);
+      await chownToNodeUser(config);
       assertEquals(await ownerAfterStart(), 0);
 
       await Deno.chown(config, 0, 0);
@@ -178,7 +178,7 @@ Deno.test({
       const denied = await run([...args, lowPortFlag]);
       assertMatch(denied.output, /api\.listen uses a privileged port.*CAP_NET_BIND_SERVICE/);
 
-      await giveToNodes(fixture.secret);
+      await chownToNodeUser(fixture.secret);
       assertEquals((await serveCheck(fixture, lowPortFlag)).code, 0);
     }),
 });
@@ -193,7 +193,7 @@ Deno.test({
       await Deno.writeTextFile(fixture.secret, "hunter2=");
       await Deno.mkdir(userDirectory);
       await Deno.symlink(fixture.secret, config);
-      await giveToNodes(userDirectory);
+      await chownToNodeUser(userDirectory);
 
       const { output } = await serveCheck({ ...fixture, config });
       assertEquals(output.includes("hunter2"), false, output);

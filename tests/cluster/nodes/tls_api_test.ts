@@ -9,7 +9,7 @@ import tls from "node:tls";
 import { present } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { makeAuthority, replaceFiles, withCertificates } from "../../kits/certificates/mod.ts";
-import { giveToNodes, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 
 interface ApiNode {
   readonly api: string;
@@ -143,7 +143,7 @@ Deno.test("the API reloads its certificate and token, and ends only the streams 
     const certificate = await authority.issue("old", { names });
     const tokenFile = join(directory, "token");
     await Deno.writeTextFile(tokenFile, OLD_TOKEN, { mode: 0o600 });
-    await giveToNodes(tokenFile);
+    await chownToNodeUser(tokenFile);
     const ca = await Deno.readTextFile(authority.ca);
 
     await withApiNode(directory, [
@@ -225,7 +225,7 @@ Deno.test("with tls_verify_clients, the API requires both a client certificate a
     const caller = await authority.issue("caller", { purposes: "clientAuth" });
     const tokenFile = join(directory, "token");
     await Deno.writeTextFile(tokenFile, OLD_TOKEN, { mode: 0o600 });
-    await giveToNodes(tokenFile);
+    await chownToNodeUser(tokenFile);
 
     await withApiNode(directory, [
       `--api-tls-cert=${certificate.cert}`,

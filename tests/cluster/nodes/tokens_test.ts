@@ -5,7 +5,7 @@
  */
 import { assertEquals } from "@std/assert";
 import { type ClusterNode, NodeClient, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
-import { untilWritten } from "../../kits/nodes/node_kit.ts";
+import { untilLogged } from "../../kits/nodes/node_kit.ts";
 
 /** Waits until a node responds with `status` to a request with `token`. */
 async function untilStatus({ id, api }: ClusterNode, token: string, status: number): Promise<void> {
@@ -31,7 +31,7 @@ Deno.test("a token created on one node is valid on all nodes, across restarts, u
 
     using client = new NodeClient({ api: other.api, token });
     okValue(await client.request("POST", "/v1/pause", {}));
-    await untilWritten(
+    await untilLogged(
       other,
       /audit: .*code=audit_write caller="token deploy" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
     );

@@ -234,7 +234,7 @@ async function pauses(cluster: PgCluster): Promise<void> {
   assertEquals((await cluster.history())[0]?.epoch, epoch);
 
   assertEquals((await runMain(["ctl", "--api", api, "failover", "resume", "-t", "60"])).code, 0);
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
   primary.restart();
 }
 

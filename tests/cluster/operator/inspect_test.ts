@@ -9,7 +9,7 @@ import type { FindingJson } from "../../../server/status/finding_schemas.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { type CliResult, type FakeIoOptions, runMain } from "../../kits/cli/cli_kit.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
 import {
@@ -290,7 +290,7 @@ async function fixesFindings(fixture: Fixture): Promise<void> {
 
 /** After `pgraft init` the superuser has no password. */
 function runWithoutPassword({ agent }: PgNode, script: string): Promise<string> {
-  return runBesideNode(agent, `unset PGPASSWORD\n${script}`);
+  return runShellOnNode(agent, `unset PGPASSWORD\n${script}`);
 }
 
 async function findsReadOnlyDefault(fixture: Fixture): Promise<void> {
@@ -366,13 +366,13 @@ async function reportsWithoutSecrets(fixture: Fixture): Promise<void> {
   const file = join(cluster.root, "report.json");
   await until(
     () =>
-      runBesideNode(
+      runShellOnNode(
         local.agent,
         docBlock("docs/runbooks/troubleshooting.md#look") + docBlock("docs/runbooks/troubleshooting.md#read"),
       ),
     { what: "the examples succeed" },
   );
-  await runBesideNode(local.agent, docBlock("docs/runbooks/troubleshooting.md#report", { "report.json": file }));
+  await runShellOnNode(local.agent, docBlock("docs/runbooks/troubleshooting.md#report", { "report.json": file }));
   assertEquals(present((await Deno.stat(file)).mode, "a mode") & 0o777, 0o600);
   await untilOutput(fixture, `health report ${file}`, /does not exist yet/, /exit 1$/);
 

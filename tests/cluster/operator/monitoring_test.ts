@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { createTestRepository } from "../../kits/postgres/backup_kit.ts";
 import { authorityFileOf, connectPostgres, type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import {
   ALERT_RULES,
@@ -77,9 +77,9 @@ const STEPS: Readonly<Record<string, Step>> = {
   },
 
   "every panel of the dashboard has data": async (cluster, { shows }) => {
-    const place = { host: "127.0.0.1", port: cluster.node(1).router.readWrite };
+    const address = { host: "127.0.0.1", port: cluster.node(1).router.readWrite };
     await until(async () => {
-      using _session = await connectPostgres({ place });
+      using _session = await connectPostgres({ address });
       return await shows("pgraft_router_sessions offset 1s", SESSION_MS);
     }, { what: "a routed session is scraped" });
 
@@ -127,7 +127,7 @@ Deno.test({
         // On a busy machine, only the kill should change the primary.
         "raft-election-timeout": "3s",
       };
-      await using target = await makeTestTarget();
+      await using target = await createTestRepository();
 
       await withPgCluster({
         flags: { ...flags, ...target.flags },

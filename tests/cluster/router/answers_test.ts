@@ -79,7 +79,7 @@ async function servesBesideLockedDatabase(cluster: PgCluster): Promise<void> {
 async function ignoresEndedSessions(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   // Like a pool's idle connection, this client does not read its server's last message.
-  using idle = await connectPostgres({ place: writersOf(primary) });
+  using idle = await connectPostgres({ address: writersOf(primary) });
   const { rows } = await idle.query("select pg_backend_pid()");
   await primary.query(`select pg_terminate_backend(${rows[0]?.[0]}, 10000)`);
 

@@ -62,7 +62,7 @@ async function switchesOverDespite(cluster: PgCluster, stuck: StuckClient): Prom
 
   const startMs = performance.now();
   okValue(await post(primary, "/v1/switchover", {}));
-  const { primary: next } = await cluster.opened(epoch);
+  const { primary: next } = await cluster.untilWritable(epoch);
   await next.query("insert into conflict values (2)");
   await until(async () => (await primary.query("table conflict")).rows.length === 2 || null, {
     what: "the former primary replicates",

@@ -112,7 +112,7 @@ export class Side implements Disposable {
   /** Runs SQL in another session. If a switchover ends that one, the SQL is repeated. */
   aside(sql: string): Promise<WireResult> {
     return until(async () => {
-      const other = this.#other ?? await connectPostgres({ place: present(this.places[0], "an address") });
+      const other = this.#other ?? await connectPostgres({ address: present(this.places[0], "an address") });
       this.#other = null;
       using stack = new DisposableStack();
       const result = await stack.use(other).query(sql);

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { forEachInParallel, numbersBetween, present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { valueOn } from "../../kits/postgres/hardship_kit.ts";
+import { valueOn } from "../../kits/postgres/fault_test_kit.ts";
 import { connectPostgres, type WireConnection, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, post } from "../../kits/postgres/scenario_kit.ts";
 
@@ -14,7 +14,7 @@ Deno.test("many idle sessions release their backends before a switchover, and ke
     const { primary, epoch } = await cluster.settled();
     using stack = new DisposableStack();
     const connect = async (): Promise<WireConnection> =>
-      stack.use(await connectPostgres({ place: present(cluster.routers()[0], "a router") }));
+      stack.use(await connectPostgres({ address: present(cluster.routers()[0], "a router") }));
 
     // Each session gets a state of its own: a setting and a prepared statement.
     const sessions: WireConnection[] = [];
@@ -41,12 +41,12 @@ Deno.test("many idle sessions release their backends before a switchover, and ke
 
     // An idle session still works while the switchover is pending.
     await assertState(present(sessions[0], "a session that wakes up"));
-    assertEquals((await cluster.opened()).epoch, epoch);
+    assertEquals((await cluster.untilWritable()).epoch, epoch);
 
     await working.query("commit");
     await switching;
 
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     await forEachInParallel(sessions, 8, assertState);
   });
 });

@@ -195,7 +195,7 @@ async function migrate(conversation: Conversation): Promise<void> {
 
 /** Asks the primary itself, because the router may hold all sessions. */
 async function backendMatches({ name }: Conversation, { cluster }: Side, condition: string): Promise<boolean> {
-  const { primary } = await cluster.opened();
+  const { primary } = await cluster.untilWritable();
   const sql = `select from pg_stat_activity where application_name = '${name}' and ${condition}`;
   return (await primary.query(sql)).rows.length > 0;
 }

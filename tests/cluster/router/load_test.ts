@@ -2,7 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { checkLedger, type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { routedTo, routerOf, startRoutingProbes, writersOf } from "../../kits/postgres/router_kit.ts";
-import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 const CLIENTS = 200;
 /** The router's wait timeout, plus a margin for the client. */
@@ -20,18 +20,18 @@ Deno.test("200 clients through three routers survive failovers: none hangs, none
 
     // Each probe connects repeatedly, and records which server it has reached.
     await using probes = startRoutingProbes(cluster.routers(), CLIENTS);
-    await probes.untilLed(CLIENTS);
+    await probes.untilRouted(CLIENTS);
 
     // Even rounds kill only PostgreSQL, odd rounds the whole node.
     for (let round = 0; round < 4; round++) {
       const before = await cluster.settled();
       if (round % 2 === 0) before.primary.killPostmaster();
       else await before.primary.kill();
-      const after = await cluster.opened(before.epoch);
+      const after = await cluster.untilWritable(before.epoch);
       if (round % 2 === 1) before.primary.restart();
 
       await ledger.untilAcknowledged(ROWS);
-      await probes.untilLed(2 * CLIENTS);
+      await probes.untilRouted(2 * CLIENTS);
       for (const node of cluster.nodes.filter(({ agent }) => agent.isUp())) {
         await untilOnlySessionsOfEpoch(node, after.epoch);
       }
@@ -42,7 +42,7 @@ Deno.test("200 clients through three routers survive failovers: none hangs, none
     const late = sightings.filter(({ tookMs }) => tookMs > CLIENT_DEADLINE_MS);
     assertEquals(late, []);
     await cluster.settled();
-    assertSound(await checkLedger(cluster, ledger));
+    assertLedgerIntact(await checkLedger(cluster, ledger));
   }));
 
 async function untilOnlySessionsOfEpoch(node: PgNode, epoch: number): Promise<void> {
@@ -74,7 +74,7 @@ async function runShortSessions(node: PgNode, count: number): Promise<void> {
 async function failOver(cluster: PgCluster): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   primary.killPostmaster();
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
 }
 
 Deno.test("100 000 short sessions and two failovers leak neither file descriptors nor memory", () =>

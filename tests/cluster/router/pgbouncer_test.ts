@@ -41,7 +41,7 @@ server_tls_ca_file = ${ca}
   });
   await until(() => pooler.output().includes("process up") || null, {
     what: "PgBouncer listens",
-    vain: () => pooler.status() && new Error(pooler.output()),
+    abortIf: () => pooler.status() && new Error(pooler.output()),
   });
   return pooler;
 }

@@ -18,7 +18,7 @@ import {
   untilRouter,
   writersOf,
 } from "../../kits/postgres/router_kit.ts";
-import { assertSound, type ClusterStep, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, type ClusterStep, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 const QUERY_CANCELED = "57014";
 const PROBE_COUNT = 6;
@@ -33,15 +33,15 @@ async function changePrimaryUnderLoad(
   await using ledger = startLedger({ hosts: cluster.routers(), writers: 3, everyMs: 20 });
   await using probes = startRoutingProbes(cluster.routers(), PROBE_COUNT);
   await ledger.untilAcknowledged(ROWS);
-  await probes.untilLed(PROBE_COUNT);
+  await probes.untilRouted(PROBE_COUNT);
 
   await change(before);
-  const after = await cluster.opened(before.epoch);
+  const after = await cluster.untilWritable(before.epoch);
 
   await ledger.untilAcknowledged(ROWS);
   await assertSessionsOnlyOnPrimary(cluster, after);
   await assertRoutedToNewPrimary(probes, after);
-  assertSound(await checkLedger(cluster, ledger));
+  assertLedgerIntact(await checkLedger(cluster, ledger));
 }
 
 /** Asserts that every router's sessions are on the primary of the current epoch. */
@@ -61,7 +61,7 @@ async function assertSessionsOnlyOnPrimary(cluster: PgCluster, current: PrimaryE
 async function assertRoutedToNewPrimary(probes: RoutingProbes, { primary }: PrimaryEpoch): Promise<void> {
   const count = probes.sightings().length;
   const sinceMs = performance.now();
-  await probes.untilLed(PROBE_COUNT);
+  await probes.untilRouted(PROBE_COUNT);
   const sightings = probes.sightings();
   assertEquals(sightings.filter(({ isStandby }) => isStandby), []);
   const later = sightings.slice(count).filter(({ beganMs }) => beganMs > sinceMs);
@@ -143,7 +143,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
     (cluster) =>
       changePrimaryUnderLoad(cluster, async ({ primary }) => {
         await primary.kill();
-        await cluster.opened((await cluster.view()).primary?.epoch ?? 0);
+        await cluster.untilWritable((await cluster.view()).primary?.epoch ?? 0);
         primary.restart();
         await primary.agent.ready();
       }),
@@ -176,7 +176,7 @@ async function holdsCancel(cluster: PgCluster): Promise<void> {
   const [standby] = await cluster.standbys();
   assert(standby);
   const address = writersOf(standby);
-  using client = await connectPostgres({ place: address });
+  using client = await connectPostgres({ address: address });
 
   const pending: Promise<unknown>[] = [];
   await withFrozenStandbys(cluster, async () => {
@@ -204,7 +204,7 @@ async function hidesCanceledWait(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const [standby] = await cluster.standbys();
   assert(standby);
-  using client = await connectPostgres({ place: writersOf(standby) });
+  using client = await connectPostgres({ address: writersOf(standby) });
 
   await withFrozenStandbys(cluster, async () => {
     const result = client.query("insert into ledger values (9, 2)", 20_000).then(
@@ -266,7 +266,7 @@ async function drainsAndResumes(cluster: PgCluster): Promise<void> {
   const [standby] = await cluster.standbys();
   assert(standby);
   const { client } = standby.agent;
-  using existing = await connectPostgres({ place: writersOf(standby) });
+  using existing = await connectPostgres({ address: writersOf(standby) });
 
   assertEquals((await client.request("POST", "/v1/router/drain", {})).kind, "ok");
   const refused = await routedTo(writersOf(standby)).catch(String);

@@ -77,7 +77,7 @@ async function keepsUnloggedInRestart(cluster: PgCluster): Promise<void> {
 
   await runCtl(cluster, `restart ${primary.id} --in-place --yes`);
 
-  assertEquals((await cluster.opened(epoch)).primary, primary);
+  assertEquals((await cluster.untilWritable(epoch)).primary, primary);
   assertEquals(await session.value("select count(*) from staged"), "1000");
   await session.client.query("drop table staged");
 }
@@ -189,7 +189,7 @@ async function survivesDryRuns(cluster: PgCluster): Promise<void> {
 }
 
 async function keepsCancelKeys(cluster: PgCluster): Promise<void> {
-  using connection = await connectPostgres({ place: writersOf(cluster.node(1)) });
+  using connection = await connectPostgres({ address: writersOf(cluster.node(1)) });
   await switchOverAndSettle(cluster);
   const { primary } = await cluster.settled();
 

@@ -14,7 +14,7 @@ const OPENAPI = v.object({ paths: v.record(v.string(), v.record(v.string(), v.un
 async function exposesFewSeries(cluster: PgCluster): Promise<void> {
   const { primary: { agent } } = await cluster.settled();
   // The Raft leader has additional series for each member.
-  await cluster.lead(agent);
+  await cluster.transferLeadership(agent);
 
   const { paths } = v.parse(OPENAPI, okValue(await agent.client.request("GET", "/openapi.json")));
   for (const [path, operations] of Object.entries(paths)) {

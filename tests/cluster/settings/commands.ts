@@ -31,7 +31,7 @@ async function showsMembers(cluster: PgCluster): Promise<void> {
 
 async function changesRules(cluster: PgCluster): Promise<void> {
   const logIn = async (): Promise<void> => {
-    using _session = await connectPostgres({ place: present(cluster.hosts()[1], "node 2"), database: "template1" });
+    using _session = await connectPostgres({ address: present(cluster.hosts()[1], "node 2"), database: "template1" });
   };
   const [{ name }] = JSON.parse(await runCtl(cluster, "config hba list --json")).rules;
   assertMatch((await tryCtl(cluster, "config hba add bad 'host all all all nonsense'")).err, /nonsense/);

@@ -55,7 +55,7 @@ export async function failsOverBehindHaproxy(cluster: PgCluster): Promise<void> 
     await primary.kill();
     await ledger.untilAcknowledged(10);
     await until(async () => {
-      using reader = await connectPostgres({ place: { host: "127.0.0.1", port: readPort } });
+      using reader = await connectPostgres({ address: { host: "127.0.0.1", port: readPort } });
       return reader.parameters.get("in_hot_standby") === "on" || null;
     }, { what: "HAProxy routes readers to a standby" });
     primary.restart();

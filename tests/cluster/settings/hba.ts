@@ -94,7 +94,7 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
       await until(async () => {
         // On a slow machine the other standby may be ahead, and win.
         await post(standby, "/v1/switchover", { target: standby.id });
-        return (await cluster.opened(epoch)).primary === standby || null;
+        return (await cluster.untilWritable(epoch)).primary === standby || null;
       }, { what: "the standby is the primary", timeoutMs: CHANGE_TIMEOUT_MS });
       await ledger.untilAcknowledged(ROWS);
 

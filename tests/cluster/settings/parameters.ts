@@ -228,7 +228,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
     "a pgraft setting is applied on every node without a restart",
     async ({ cluster }) => {
       const address = writersOf(cluster.node(2));
-      using _held = await connectPostgres({ place: address, timeoutMs: 15_000 });
+      using _held = await connectPostgres({ address: address, timeoutMs: 15_000 });
 
       await runCtl(cluster, "config set api.metrics_aliases=patroni router.max_connections=1 app.tenant=7");
       for (const node of cluster.nodes) {
@@ -280,7 +280,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await completeMemberTask(cluster, standby, "restart");
       const { epoch } = await cluster.settled();
       await post(primary, "/v1/switchover", { target: standby.id });
-      await cluster.opened(epoch);
+      await cluster.untilWritable(epoch);
       await ledger.untilAcknowledged(ROWS);
       await cluster.settled();
 

@@ -37,7 +37,7 @@ END`);
     until(async () => assertMatch(await read(), pattern), {
       what: String(pattern),
       timeoutMs: 60_000,
-      vain: shell.failure,
+      abortIf: shell.failure,
     });
 
   await configure(first, `node.id = 1\ncluster.members = 1@${peerPort(first)}`);

@@ -73,7 +73,7 @@ Deno.test("no password appears in a command line, a log or an API response", asy
     const { primary } = await cluster.settled();
     await readPasswords();
     await primary.kill();
-    await cluster.opened(1);
+    await cluster.untilWritable(1);
     primary.restart();
     await cluster.settled();
     watch.dispose();
@@ -135,7 +135,7 @@ Deno.test({
         }
 
         await primary.kill();
-        await cluster.opened(epoch);
+        await cluster.untilWritable(epoch);
         primary.restart();
         await untilLogged(primary, /code=replication_started|code=postgres_starting/);
         await cluster.settled();

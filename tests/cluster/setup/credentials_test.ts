@@ -13,8 +13,8 @@ import type { NodeConfig } from "../../../server/platform/config/node_config.ts"
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { createPageLink } from "../../../server/web_ui/links.ts";
 import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
-import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
+import { createTestRepository } from "../../kits/postgres/backup_kit.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
@@ -68,7 +68,7 @@ class Fixture {
   }
 
   async eventually(what: string, check: () => Promise<void>): Promise<void> {
-    await until(check, { what, timeoutMs: WAIT_MS, vain: this.shell.failure });
+    await until(check, { what, timeoutMs: WAIT_MS, abortIf: this.shell.failure });
   }
 
   untilFaultTolerant(): Promise<void> {
@@ -99,7 +99,7 @@ class Fixture {
     const path = `${this.shell.root}/${node.name}.pem`;
     await Deno.writeTextFile(path, issueNodeCertificate(authority, node, issuedAtMs).toString());
     await Deno.writeTextFile(`${path}.key`, node.key, { mode: 0o600 });
-    await giveToNodes(`${path}.key`);
+    await chownToNodeUser(`${path}.key`);
     return path;
   }
 
@@ -290,12 +290,12 @@ async function checkDeparture(fixture: Fixture, isSupplied: boolean, depart: () 
 
 for (const isSupplied of [false, true]) {
   Deno.test(`credentials with ${isSupplied ? "the operator's" : "a generated"} secret:`, async (t) => {
-    await using target = await makeTestTarget();
+    await using target = await createTestRepository();
     await using shell = await openInitShell();
     const fixture = new Fixture(shell);
     const { first, tokenFile } = fixture;
     await Deno.writeTextFile(tokenFile, crypto.randomUUID(), { mode: 0o600 });
-    await giveToNodes(tokenFile);
+    await chownToNodeUser(tokenFile);
 
     const flags = Object.entries({ ...LONG_TIMEOUT_FLAGS, ...target.encryptedFlags }).map(([name, value]) =>
       `--${name} ${value}`

@@ -4,7 +4,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
 import { startBrowser } from "../../kits/browser/browser.ts";
-import { scriptComplaints } from "../../kits/browser/page_kit.ts";
+import { scriptErrors } from "../../kits/browser/page_kit.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { commandLineOf, processesNaming } from "../../kits/postgres/mod.ts";
 import { hasProgram } from "../../kits/programs.ts";
@@ -324,7 +324,7 @@ Deno.test({
 
         await tab.click("button", "Recover the node");
         await tab.untilText(".summary", "Survives the loss of one node.");
-        assertEquals(scriptComplaints(tab), []);
+        assertEquals(scriptErrors(tab), []);
       } finally {
         demo.signal("SIGINT");
         await demo.ended;

@@ -4,7 +4,7 @@ import { pidsIn } from "../../../base/mod.ts";
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { titleOf } from "../../../pg/instance/host/processes.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
@@ -26,7 +26,7 @@ exit 5
 
 async function assertHookDoesNotBlockFailover(cluster: PgCluster, first: PgNode, root: string): Promise<void> {
   first.killPostmaster();
-  const { primary } = await cluster.opened(1);
+  const { primary } = await cluster.untilWritable(1);
   await until(() => primary.query("create table after_failover (id int)"), { what: "the new primary takes writes" });
   await until(async () => {
     const roles = await Deno.readTextFile(join(root, "roles"));
@@ -57,7 +57,7 @@ Deno.test("bootstrap reports a failing SQL script and applies the fixed one, and
       "postgresql-first-sql-file": sql,
       "postgresql-on-role-change": await makeHook(root),
     };
-    await giveToNodes(root);
+    await chownToNodeUser(root);
 
     await withPgCluster(
       // Hand-written, because pgraft init --join waits for the database, whose bootstrap fails here at first.
@@ -112,7 +112,7 @@ for (const [flag, text] of SLOW_BOOTSTRAP_STEPS) {
     const root = await Deno.makeTempDir({ prefix: "pgraft-first-" });
     try {
       await Deno.writeTextFile(join(root, "slow"), text, { mode: 0o755 });
-      await giveToNodes(root);
+      await chownToNodeUser(root);
       const flags = { [`postgresql-first-${flag}`]: join(root, "slow") };
 
       await withPgCluster({ isHandWritten: true, size: 1, flags, settle: false }, async ({ nodes: [node] }) => {

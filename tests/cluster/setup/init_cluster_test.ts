@@ -23,7 +23,7 @@ Deno.test("pgraft init creates a cluster:", async (t) => {
 
   const ctl = (host: InitMachine, args: string): Promise<string> => run(`pgraft ctl --config ${host.config} ${args}`);
   const eventually = (what: string, read: () => Promise<string>, pattern = /^/): Promise<void> =>
-    until(async () => assertMatch(await read(), pattern), { what, timeoutMs: 180_000, vain: shell.failure });
+    until(async () => assertMatch(await read(), pattern), { what, timeoutMs: 180_000, abortIf: shell.failure });
   const query = (host: InitMachine, sql: string): Promise<string> =>
     run(docBlock("docs/start/quick-start.md#login", {
       "ctl status": `ctl --config ${host.config} status`,

@@ -9,7 +9,7 @@ Deno.test("a healthy start, switchover and stop log no warning", () =>
     const { primary, epoch } = await cluster.settled();
 
     okValue(await post(primary, "/v1/switchover", {}));
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     await cluster.settled();
     await Promise.all(cluster.nodes.map(({ agent }) => agent.terminate()));
 

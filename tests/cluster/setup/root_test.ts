@@ -4,7 +4,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
@@ -40,7 +40,7 @@ async function withVictim(run: (victim: Victim) => Promise<void>): Promise<void>
 async function plantSymlink(from: string, to: string): Promise<void> {
   await Deno.remove(from).catch(() => {});
   await Deno.symlink(to, from);
-  await giveToNodes(from);
+  await chownToNodeUser(from);
 }
 
 async function untilStreaming(cluster: PgCluster): Promise<PgNode> {
@@ -122,7 +122,7 @@ Deno.test({
 
           await Deno.remove(file);
           await Deno.writeTextFile(file, original);
-          await giveToNodes(file);
+          await chownToNodeUser(file);
           const { rows } = await until(() => first.query("select 1"), { what: "the server is back" });
           assertMatch(JSON.stringify(rows), /1/);
         });

@@ -4,7 +4,7 @@ import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert"
 import { join } from "node:path";
 import { findBinaries } from "../../../pg/instance/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import { giveToNodes, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
@@ -13,7 +13,7 @@ import { SERVE } from "../../wording/patterns/serve.ts";
 async function serveUntilFailure(root: string, flags: Readonly<Record<string, string>>): Promise<string> {
   const [raft, api, port] = allocatePorts(3);
   await Deno.writeTextFile(join(root, "secret"), crypto.randomUUID(), { mode: 0o600 });
-  await giveToNodes(root);
+  await chownToNodeUser(root);
   const allFlags = {
     "node-id": "1",
     "node-data-dir": join(root, "node1"),

@@ -2,7 +2,7 @@
 
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes } from "../../kits/nodes/mod.ts";
+import { chownToNodeUser } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
@@ -50,7 +50,7 @@ Deno.test("replication stays encrypted and loses no acknowledged row when", asyn
   const directory = await Deno.makeTempDir({ prefix: "pgraft-tls-" });
   try {
     const flags = await makeCertificate(directory);
-    await giveToNodes(directory);
+    await chownToNodeUser(directory);
 
     await withPgCluster(
       // Hand-written, because only PostgreSQL has TLS here, with a certificate that names no host.

@@ -26,7 +26,7 @@ Deno.test("parameter tuning:", async (t) => {
     until(async () => assertMatch(await read(), pattern), {
       what: `${pattern}`,
       timeoutMs: 120_000,
-      vain: shell.failure,
+      abortIf: shell.failure,
     });
   const query = (sql: string, host = first): Promise<string> =>
     ctl(`sql query -m ${host === first ? 1 : 2} "${sql}"`, host);
@@ -131,7 +131,7 @@ Deno.test("with the logging collector, a killed primary is replaced and returns,
     }
 
     primary.killPostmaster();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
     await cluster.settled();
     assertNotMatch(cluster.cluster.output(), SETTINGS.overridden);
   }));

@@ -48,9 +48,9 @@ Deno.test("a bridge connection that repeated cancels have left open accepts no f
       primary,
       `create extension dblink; create role watcher login password '${TEST_PASSWORD}' in role pgraft_monitor`,
     );
-    const place = { host: "127.0.0.1", port: primary.port, user: "watcher", password: TEST_PASSWORD };
-    using caller = await connectPostgres({ place });
-    using canceller = await connectPostgres({ place });
+    const address = { host: "127.0.0.1", port: primary.port, user: "watcher", password: TEST_PASSWORD };
+    using caller = await connectPostgres({ address });
+    using canceller = await connectPostgres({ address });
     const pid = String((await caller.query("select pg_backend_pid()")).rows);
 
     // Flood a waiting call with cancels until one interrupts its cleanup, which leaks the dblink connection.

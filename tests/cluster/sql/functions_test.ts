@@ -307,8 +307,8 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
 
   const [other] = await cluster.standbys();
   assert(other);
-  await cluster.lead(other.agent);
-  using routed = await connectPostgres({ place: { host: "127.0.0.1", port: other.router.readWrite } });
+  await cluster.transferLeadership(other.agent);
+  using routed = await connectPostgres({ address: { host: "127.0.0.1", port: other.router.readWrite } });
   const { rows } = await routed.query(
     "select pgraft_is_leader(), set_value('color', 'blue'), update_config('size', '4')",
   );
@@ -346,8 +346,8 @@ async function servesConcurrentCallers(cluster: PgCluster): Promise<void> {
   const CALLERS = 40;
   // PostgreSQL alone takes seconds to let so many in where a process is slow to fork.
   const timeoutMs = 30_000;
-  const place = { host: "127.0.0.1", port: primary.port };
-  const connections = await Promise.all(Array.from({ length: CALLERS }, () => connectPostgres({ place, timeoutMs })));
+  const address = { host: "127.0.0.1", port: primary.port };
+  const connections = await Promise.all(Array.from({ length: CALLERS }, () => connectPostgres({ address, timeoutMs })));
 
   try {
     const answers = await Promise.all(

@@ -143,12 +143,12 @@ export async function changesLeadership(cluster: PgCluster): Promise<void> {
   const requested = await trySql(caller, `select primary_id, epoch from pgraft_switchover(${target.id})`, LONG);
   if ("code" in requested) await assertBlockedReplay(cluster, caller, requested.code);
   else assertEquals(requested.rows, [[String(target.id), String(first.epoch + 1)]]);
-  assertEquals((await cluster.opened(first.epoch)).primary, target);
+  assertEquals((await cluster.untilWritable(first.epoch)).primary, target);
   await cluster.settled();
 
   // A promotion ends the standby's sessions, including this one if the caller's node wins.
   const outcome = await trySql(caller, "select * from pgraft_switchover()", LONG);
-  const next = await cluster.opened(first.epoch + 1);
+  const next = await cluster.untilWritable(first.epoch + 1);
   assert(next.primary !== target);
   if ("rows" in outcome) assertEquals(outcome.rows[0]?.[0], String(next.primary.id));
   else if (next.primary === caller) assertEquals(outcome.code, ADMIN_SHUTDOWN);

@@ -5,7 +5,7 @@ import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import type { DoctorJson } from "../../../server/health/schemas.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { HOSTILE, HOSTILE_STATEMENTS, takeSprungTraps } from "../../kits/postgres/hostile_database.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -39,7 +39,7 @@ async function findCommand(cluster: PgCluster, line: string, code: string): Prom
 async function fixAsSuggested(cluster: PgCluster, line: string, code: string): Promise<void> {
   const command = await until(() => findCommand(cluster, line, code), { what: `${line} reports ${code}` });
   assertStringIncludes(command, HOSTILE);
-  await runBesideNode((await cluster.settled()).primary.agent, command);
+  await runShellOnNode((await cluster.settled()).primary.agent, command);
   await until(async () => await findCommand(cluster, line, code) === null || null, { what: `${code} is cleared` });
 }
 
@@ -53,7 +53,7 @@ Deno.test("a cluster runs no code of a hostile database's owner with privileges"
 
     await t.step("when PgBouncer's role is set up as the guide says", async () => {
       const block = docBlock("docs/operate/pooling.md#role", { "--dbname app": `--dbname ${HOSTILE}` });
-      await runBesideNode(primary.agent, `cd ${cluster.root}\n${block}`);
+      await runShellOnNode(primary.agent, `cd ${cluster.root}\n${block}`);
 
       await using session = await openTestSession(primary.port, superuser);
       assertEquals(await session.value(`select login from pgbouncer.lookup('${HOSTILE}')`), HOSTILE);

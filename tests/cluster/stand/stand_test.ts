@@ -36,7 +36,7 @@ async function killStandWithHungDisk(directory: string): Promise<void> {
   await until(() => stand.output().includes("wait 600s") || null, {
     what: "the disk hangs",
     timeoutMs: WAIT_MS,
-    vain: () => stand.status() && new Error(stand.output()),
+    abortIf: () => stand.status() && new Error(stand.output()),
   });
   await stand.kill();
 }

@@ -5,13 +5,13 @@ import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/as
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { ARCHIVES_FOLDER } from "../../../pg/backup/archive/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   assertLedgerAt,
   BACKUP_WAIT_MS,
+  createTestRepository,
   currentLedgerTime,
-  makeTestTarget,
   onPrimary,
   runBackupCtl,
   untilBackups,
@@ -33,7 +33,7 @@ const NOTES = "select string_agg(note, ' ' order by note) from notes";
 Deno.test(`the archive from before an upgrade is listed, can be restored, and expires${LACKS_NEW}`, {
   ignore: LACKS_NEW !== "",
 }, async (t) => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   const flags = {
     ...target.encryptedFlags,
     "backup-test-interval": "0",
@@ -46,7 +46,7 @@ Deno.test(`the archive from before an upgrade is listed, can be restored, and ex
 
   await withPgCluster(options, async (cluster) => {
     const { primary } = await cluster.settled();
-    const run = (script: string): Promise<string> => runBesideNode(primary.agent, script);
+    const run = (script: string): Promise<string> => runShellOnNode(primary.agent, script);
     const notesAt = (line: string): Promise<unknown> =>
       withPreview(primary, line, async (session) => (await session.query(NOTES)).rows[0]?.[0]);
     const filesOf = async (id: string): Promise<string> =>
@@ -105,7 +105,7 @@ Deno.test(`the archive from before an upgrade is listed, can be restored, and ex
 Deno.test(`an upgrade is refused while archiving fails, so that no unarchived WAL is lost${LACKS_NEW}`, {
   ignore: LACKS_NEW !== "",
 }, async () => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   const flags = { ...target.encryptedFlags, "backup-test-interval": "0", "postgresql-bin-dir": OLD.dir };
   await withPgCluster({ size: 1, flags, readyTimeoutMs: UPGRADE_WAIT_MS }, async (cluster) => {
     const { primary } = await cluster.settled();
@@ -120,7 +120,7 @@ Deno.test(`an upgrade is refused while archiving fails, so that no unarchived WA
       (backups) => JSON.stringify(backups).includes(ARCHIVE.failing),
     );
 
-    const output = await runBesideNode(primary.agent, `${upgradeBlock("major").trim()} 2>&1 || true`);
+    const output = await runShellOnNode(primary.agent, `${upgradeBlock("major").trim()} 2>&1 || true`);
 
     await target.setBlocked(false);
     await untilRestorable(cluster);
@@ -134,7 +134,7 @@ Deno.test(`an upgrade is refused while archiving fails, so that no unarchived WA
 Deno.test(`restores on both sides of an upgrade match a ledger, despite a long upload_interval${LACKS_NEW}`, {
   ignore: LACKS_NEW !== "",
 }, async (t) => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   const flags = { ...target.encryptedFlags, "backup-test-interval": "0", "postgresql-bin-dir": OLD.dir };
   await withPgCluster({ size: 1, flags, readyTimeoutMs: UPGRADE_WAIT_MS }, async (cluster) => {
     const { primary } = await cluster.settled();
@@ -147,7 +147,7 @@ Deno.test(`restores on both sides of an upgrade match a ledger, despite a long u
     const before = currentLedgerTime();
     await onPrimary(cluster, "create table notes as select 'last' as note");
 
-    await runBesideNode(primary.agent, upgradeBlock("major"));
+    await runShellOnNode(primary.agent, upgradeBlock("major"));
     await untilBackups(
       cluster,
       "the new archive has a backup",
@@ -186,13 +186,13 @@ Deno.test(`restores on both sides of an upgrade match a ledger, despite a long u
 Deno.test(`the commits that a rollback discards are archived, despite a long upload_interval${LACKS_NEW}`, {
   ignore: LACKS_NEW !== "",
 }, async () => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   const flags = { ...target.flags, "backup-test-interval": "0", "postgresql-bin-dir": OLD.dir };
   await withPgCluster({ flags, readyTimeoutMs: UPGRADE_WAIT_MS }, async (cluster) => {
     const { primary } = await cluster.settled();
     const { archive: old } = await untilRestorable(cluster);
     await runCtl(cluster, "config set backup.upload_interval=10min");
-    await runBesideNode(primary.agent, upgradeBlock("keep-old"));
+    await runShellOnNode(primary.agent, upgradeBlock("keep-old"));
     const { archive } = await untilBackups(
       cluster,
       "the new archive has a backup",
@@ -200,7 +200,7 @@ Deno.test(`the commits that a rollback discards are archived, despite a long upl
     );
     await onPrimary(cluster, "create table notes as select 'last' as note");
 
-    await runBesideNode(primary.agent, upgradeBlock("rollback"));
+    await runShellOnNode(primary.agent, upgradeBlock("rollback"));
 
     const line = `pgraft restore --preview --to latest --archive ${archive?.id} --postgresql-bin-dir ${NEW.dir}`;
     assertEquals((await withPreview(primary, line, (session) => session.query(NOTES))).rows, [["last"]]);

@@ -5,9 +5,9 @@ import { assert } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { onPrimary } from "../../kits/postgres/backup_kit.ts";
 import { checkLedger, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import {
-  assertWhole,
+  assertVersionAndChecksums,
   CONTENT,
   LACKS_NEW,
   NEW,
@@ -36,7 +36,7 @@ async function killDuring(
 ): Promise<number> {
   const { primary } = await cluster.settled();
   const [standby = primary, leader = primary] = await cluster.standbys();
-  await cluster.lead(leader.agent);
+  await cluster.transferLeadership(leader.agent);
   const victim = { primary, standby, leader }[role];
   const observer = victim === leader ? standby : leader;
 
@@ -84,12 +84,12 @@ for (const role of VICTIMS) {
               assert(
                 await t.step(
                   `after a kill in ${name}, all nodes run ${major}`,
-                  () => assertWhole(cluster, major, checksums),
+                  () => assertVersionAndChecksums(cluster, major, checksums),
                 ),
               );
             }
 
-            assertSound(await checkLedger(cluster, ledger));
+            assertLedgerIntact(await checkLedger(cluster, ledger));
           },
         );
       }

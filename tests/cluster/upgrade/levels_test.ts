@@ -10,11 +10,11 @@ import { NEWEST_LEVEL } from "../../../server/platform/state/level.ts";
 import * as golden from "../../compatibility/golden.ts";
 import { NEXT, nextBuildFiles } from "../../compatibility/next_build.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { type ClusterNode, type NodeClientResult, okValue, quoteForShell, until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { checkLedger, type Ledger, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { assertSound, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { spawnStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 import { tryTool } from "../../kits/programs.ts";
 import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -170,7 +170,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
           }
           const { primary, epoch } = await cluster.settled(WAIT.timeoutMs);
           await primary.kill();
-          await cluster.opened(epoch, WAIT.timeoutMs);
+          await cluster.untilWritable(epoch, WAIT.timeoutMs);
           primary.restart();
           await cluster.settled(WAIT.timeoutMs);
           await upgrade.work();
@@ -207,7 +207,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
           ...WAIT,
         });
 
-        await runBesideNode(first, docBlock("docs/operate/upgrades.md#level"));
+        await runShellOnNode(first, docBlock("docs/operate/upgrades.md#level"));
 
         assertEquals(await upgrade.work(), NEXT.expiresAtMs);
         await runCtl(cluster, `token create ${NEXT.token} --permission read`);
@@ -244,7 +244,7 @@ Deno.test("pgraft is upgraded across a feature level, and back, under load", asy
         await upgrade.assertEqualStates();
       });
 
-      await step("no acknowledged row is lost", async () => assertSound(await checkLedger(cluster, ledger)));
+      await step("no acknowledged row is lost", async () => assertLedgerIntact(await checkLedger(cluster, ledger)));
       assert(hasPassed, "A step has failed");
     });
   });

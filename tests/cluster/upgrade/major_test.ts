@@ -1,20 +1,20 @@
 // Upgrades clusters from the major version OLD to NEW. `upgradeBlock()` returns a command from the upgrade guide, and
-// `assertWhole()` checks that every node runs the given version and has the original table checksums.
+// `assertVersionAndChecksums()` checks that every node runs the given version and has the original table checksums.
 
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames, pathExists, present, sendSignal } from "../../../base/mod.ts";
 import { dataMajor, runCommand } from "../../../pg/instance/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
+import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
+import { createTestRepository, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { checkLedger, connectPostgres, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { runClient, writersOf } from "../../kits/postgres/router_kit.ts";
-import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { sqlValue, untilInstalled } from "../../kits/postgres/sql_kit.ts";
 import {
-  assertWhole,
+  assertVersionAndChecksums,
   CONTENT,
   LACKS_NEW,
   NEW,
@@ -29,14 +29,14 @@ const ignore = LACKS_NEW !== "";
 const OPTIONS = { flags: { "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS };
 
 Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACKS_NEW}`, { ignore }, async (t) => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   await using stack = new AsyncDisposableStack();
   // WAL needs a file system of its own.
   const walDisk = stack.adopt(
     await Deno.makeTempDir({ dir: "/dev/shm" }),
     (path) => Deno.remove(path, { recursive: true }),
   );
-  await giveToNodes(walDisk);
+  await chownToNodeUser(walDisk);
   const options = {
     ...OPTIONS,
     flags: {
@@ -54,7 +54,7 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
     const step = async (name: string, run: () => Promise<unknown>): Promise<void> =>
       assert(await t.step(name, async () => void await run()));
     const { primary } = await cluster.settled();
-    const run = (script: string, code = 0): Promise<string> => runBesideNode(primary.agent, script, code);
+    const run = (script: string, code = 0): Promise<string> => runShellOnNode(primary.agent, script, code);
 
     await untilInstalled(cluster);
     await onPrimary(cluster, ...CONTENT);
@@ -106,8 +106,8 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
     });
 
     await step("no client sees an error, and the tables keep their files", async () => {
-      using unaffected = await connectPostgres({ place: writersOf(primary) });
-      using affected = await connectPostgres({ place: writersOf(primary) });
+      using unaffected = await connectPostgres({ address: writersOf(primary) });
+      using affected = await connectPostgres({ address: writersOf(primary) });
       await unaffected.query("set work_mem = '7MB'");
       await unaffected.query("prepare mine as select id from plain where id = 1");
       // Each major version adds columns to this view.
@@ -120,7 +120,7 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       await assertRejects(() => affected.query("execute theirs"), Error, "cached plan must not change result type");
 
       await ledger.untilAcknowledged(ROWS);
-      await assertWhole(cluster, NEW.major, checksums);
+      await assertVersionAndChecksums(cluster, NEW.major, checksums);
       assertEquals(ledger.rows().filter(({ outcome }) => outcome !== "acknowledged"), []);
       assertEquals(await Promise.all(cluster.nodes.map(inodeOfTable)), inodesBefore);
       assertEquals(await sqlValue(primary, "select count(*) from scratch"), "100");
@@ -144,18 +144,18 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
 
       for (const node of cluster.nodes) {
         const { primary: current } = await cluster.settled();
-        if (current !== node) await runBesideNode(node.agent, `pgraft ctl switchover ${node.id} --yes`);
+        if (current !== node) await runShellOnNode(node.agent, `pgraft ctl switchover ${node.id} --yes`);
         const { epoch } = await cluster.settled();
         await node.query("insert into scratch select max(id) + 1 from scratch having count(*) > 0");
         await node.kill();
-        await cluster.opened(epoch);
+        await cluster.untilWritable(epoch);
         node.restart();
         await ledger.untilAcknowledged(ROWS);
       }
-      await assertWhole(cluster, NEW.major, checksums);
+      await assertVersionAndChecksums(cluster, NEW.major, checksums);
     });
 
-    assertSound(await checkLedger(cluster, ledger));
+    assertLedgerIntact(await checkLedger(cluster, ledger));
 
     await step("every page on every node has a valid checksum", async () => {
       for (const node of cluster.nodes) await node.agent.terminate();
@@ -181,7 +181,7 @@ Deno.test(
       const { primary } = await cluster.settled();
       const checksums = await sumsOf(primary);
 
-      await runBesideNode(primary.agent, upgradeBlock("keep-old"));
+      await runShellOnNode(primary.agent, upgradeBlock("keep-old"));
       const majors = await Promise.all(cluster.nodes.map(({ dataDir }) => dataMajor(dataDir)));
       assertEquals(majors.toSorted(), [OLD.major, NEW.major, NEW.major]);
       await primary.query("delete from plain");
@@ -189,18 +189,18 @@ Deno.test(
       // A rollback is refused while the kept data directory is damaged.
       const { dataDir } = present(cluster.nodes[majors.indexOf(OLD.major)], "the kept member");
       await Deno.rename(join(dataDir, "global"), join(dataDir, "away"));
-      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback"), 1), /old data directory is missing/);
+      assertMatch(await runShellOnNode(primary.agent, upgradeBlock("rollback"), 1), /old data directory is missing/);
       await Deno.rename(join(dataDir, "away"), join(dataDir, "global"));
 
-      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback")), /WILL BE DISCARDED: \d+ so far/);
+      assertMatch(await runShellOnNode(primary.agent, upgradeBlock("rollback")), /WILL BE DISCARDED: \d+ so far/);
       await until(async () => await dataMajor(primary.dataDir) === OLD.major || null, {
         what: "the primary is cloned",
         timeoutMs: UPGRADE_WAIT_MS,
       });
-      await assertWhole(cluster, OLD.major, checksums);
+      await assertVersionAndChecksums(cluster, OLD.major, checksums);
 
-      await runBesideNode(primary.agent, upgradeBlock("major"));
-      await assertWhole(cluster, NEW.major, checksums);
+      await runShellOnNode(primary.agent, upgradeBlock("major"));
+      await assertVersionAndChecksums(cluster, NEW.major, checksums);
     }),
 );
 
@@ -212,7 +212,7 @@ Deno.test(
       const { primary } = await cluster.settled();
       const location = join(cluster.root, "space");
       await Deno.mkdir(location);
-      await giveToNodes(location);
+      await chownToNodeUser(location);
       await onPrimary(
         cluster,
         `create tablespace space location '${location}'`,
@@ -221,13 +221,13 @@ Deno.test(
       );
       const checksums = await sumsOf(primary);
 
-      await runBesideNode(primary.agent, `${upgradeBlock("major")}\n${upgradeBlock("finish")}`);
+      await runShellOnNode(primary.agent, `${upgradeBlock("major")}\n${upgradeBlock("finish")}`);
       await until(async () => (await listNames(location)).length === 1 || null, { what: "the old files are deleted" });
-      await assertWhole(cluster, NEW.major, checksums);
+      await assertVersionAndChecksums(cluster, NEW.major, checksums);
 
       await onPrimary(cluster, "alter table part1 set tablespace pg_default", "drop tablespace space");
       await cluster.add(2);
-      await assertWhole(cluster, NEW.major, checksums);
+      await assertVersionAndChecksums(cluster, NEW.major, checksums);
     }),
 );
 
@@ -249,10 +249,10 @@ Deno.test(
       await cluster.settled();
 
       assertMatch(
-        await runBesideNode(primary.agent, `pgraft ctl health --wait\n${upgradeBlock("major")}`, 1),
+        await runShellOnNode(primary.agent, `pgraft ctl health --wait\n${upgradeBlock("major")}`, 1),
         /Data checksums are (on|off) on node/,
       );
-      await assertWhole(cluster, OLD.major, checksums);
+      await assertVersionAndChecksums(cluster, OLD.major, checksums);
     }),
 );
 
@@ -264,7 +264,7 @@ Deno.test(
       await onPrimary(cluster, ...CONTENT);
       const { primary } = await cluster.settled();
       const checksums = await sumsOf(primary);
-      await runBesideNode(primary.agent, upgradeBlock("keep-old"));
+      await runShellOnNode(primary.agent, upgradeBlock("keep-old"));
       const majors = await Promise.all(cluster.nodes.map(({ dataDir }) => dataMajor(dataDir)));
       const kept = present(cluster.nodes[majors.indexOf(OLD.major)], "the kept member");
 
@@ -281,8 +281,8 @@ Deno.test(
       assert(success, new TextDecoder().decode(stderr));
       kept.restart();
 
-      await runBesideNode(primary.agent, `${upgradeBlock("finish")}\npgraft ctl health --wait --timeout 1min`);
-      await assertWhole(cluster, NEW.major, checksums);
+      await runShellOnNode(primary.agent, `${upgradeBlock("finish")}\npgraft ctl health --wait --timeout 1min`);
+      await assertVersionAndChecksums(cluster, NEW.major, checksums);
     }),
 );
 
@@ -297,11 +297,11 @@ Deno.test(
       const countClones = (): number => cluster.output().split(AGENT.cloning).length;
       const clonesBefore = countClones();
 
-      await runBesideNode(primary.agent, `${upgradeBlock("major")}\n${upgradeBlock("finish")}`);
-      await assertWhole(cluster, NEW.major, checksums);
+      await runShellOnNode(primary.agent, `${upgradeBlock("major")}\n${upgradeBlock("finish")}`);
+      await assertVersionAndChecksums(cluster, NEW.major, checksums);
 
-      await runBesideNode(primary.agent, "pgraft ctl switchover --site west --yes");
-      await assertWhole(cluster, NEW.major, checksums);
+      await runShellOnNode(primary.agent, "pgraft ctl switchover --site west --yes");
+      await assertVersionAndChecksums(cluster, NEW.major, checksums);
       assertEquals(countClones(), clonesBefore);
     }),
 );

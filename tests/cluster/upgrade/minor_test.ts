@@ -2,9 +2,9 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { findBinaries } from "../../../pg/instance/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { checkLedger, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { LACKS_NEW, NEW, UPGRADE_WAIT_MS } from "../../kits/postgres/upgrade_kit.ts";
 
 /** An earlier minor version of the major in `TEST_NEW_BIN_DIR`. */
@@ -13,7 +13,7 @@ const LACKS_MINOR = EARLIER_BIN === "" ? " (lacks an earlier minor version in TE
 
 /** Returns the PostgreSQL version that each of the three nodes runs, by the guide's command. */
 async function runningVersions({ agent }: PgNode): Promise<string[]> {
-  const output = await runBesideNode(agent, docBlock("docs/operate/upgrades.md#check"));
+  const output = await runShellOnNode(agent, docBlock("docs/operate/upgrades.md#check"));
   return (output.match(/\d+\.\d+$/gm) ?? []).slice(-3);
 }
 
@@ -41,13 +41,13 @@ Deno.test({
         await Deno.symlink(binDir, binDirLink);
         assertEquals(await runningVersions(node), before);
 
-        await runBesideNode(node.agent, docBlock("docs/operate/upgrades.md#minor"));
+        await runShellOnNode(node.agent, docBlock("docs/operate/upgrades.md#minor"));
         const { version } = await findBinaries(binDir);
         assertEquals(await runningVersions(node), [version, version, version]);
         await ledger.untilAcknowledged(ROWS);
       }
 
-      assertSound(await checkLedger(cluster, ledger));
+      assertLedgerIntact(await checkLedger(cluster, ledger));
     });
   },
 });

@@ -6,8 +6,8 @@ import { join } from "node:path";
 import { present, sendSignal } from "../../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../../../pg/cluster/mod.ts";
 import { print } from "../../kits/base/print.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
-import { giveToNodes, startProcess, until } from "../../kits/nodes/mod.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
+import { chownToNodeUser, startProcess, until } from "../../kits/nodes/mod.ts";
 import { onPrimary } from "../../kits/postgres/backup_kit.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -191,7 +191,7 @@ testFrom17(
         );
 
         using writer = await connectPostgres({
-          place: { host: "127.0.0.1", port: primary.router.readWrite, password: TEST_PASSWORD },
+          address: { host: "127.0.0.1", port: primary.router.readWrite, password: TEST_PASSWORD },
         });
         const beganMs = performance.now();
         let [rows, isWriting] = [0, true];
@@ -229,7 +229,7 @@ test(
       const { primary } = await cluster.settled();
       const inner = join(primary.dataDir, "inner");
       await Deno.mkdir(inner);
-      await giveToNodes(inner);
+      await chownToNodeUser(inner);
       await primary.query(`create tablespace inner_space location '${inner}'`);
       await assertRefusedBeforePause(cluster, "", /inner" is a tablespace/);
       await primary.query("drop tablespace inner_space");
@@ -257,7 +257,7 @@ test(
       const { primary } = await cluster.settled();
       await using stack = new AsyncDisposableStack();
       const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
-      await giveToNodes(directory);
+      await chownToNodeUser(directory);
       const args = ["-d", sourceAt([primary.port]), "-D", directory, "--no-loop"];
       const client = startProcess({ name: "pg_receivewal", command: join(OLD.dir, "pg_receivewal"), args });
       stack.defer(async () => {
@@ -400,7 +400,7 @@ test(
       const { dataDir, agent } = (await cluster.settled()).primary;
       const useHbaFile = async (name: string): Promise<void> => {
         await Deno.writeTextFile(join(dataDir, name), "postgres\n");
-        await runBesideNode(
+        await runShellOnNode(
           agent,
           `pgraft ctl config set hba.admins='host all @${name} ::1/128 scram-sha-256' --yes`,
         );

@@ -1,12 +1,12 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { printText } from "../../kits/base/print.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
 
 /** Runs the guide's upgrade command, checks its exit code, and returns its output. */
 export async function upgrade(cluster: PgCluster, flags = "", code = 0): Promise<string> {
-  const output = await runBesideNode(
+  const output = await runShellOnNode(
     (await cluster.settled()).primary.agent,
     `${upgradeBlock("major").trim()} ${flags}`,
     code,

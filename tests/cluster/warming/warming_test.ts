@@ -7,7 +7,7 @@ import { basename, join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import type { WarmingJson } from "../../../server/platform/http/schemas.ts";
 import { startBrowser } from "../../kits/browser/browser.ts";
-import { openPageOf, planAction, scriptComplaints, showView } from "../../kits/browser/page_kit.ts";
+import { openWebUi, planAction, scriptErrors, showView } from "../../kits/browser/page_kit.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -75,12 +75,12 @@ async function assertWarm(cluster: PgCluster, standby: PgNode): Promise<void> {
 
 async function assertWebUiShowsLoading(primary: PgNode, standby: PgNode): Promise<void> {
   await using browser = await startBrowser();
-  const tab = await openPageOf(browser, primary);
+  const tab = await openWebUi(browser, primary);
   await showView(tab, `node/${standby.id}`);
   await tab.untilText(".view", /Hot pages in memory\s*\d+ %, loading/);
   await showView(tab, "");
   assertMatch(await planAction(tab, WEB_UI.switchoverButton), /may have cold caches/);
-  assertEquals(scriptComplaints(tab), []);
+  assertEquals(scriptErrors(tab), []);
 }
 
 function setRate(cluster: PgCluster, rate: string): Promise<string> {

@@ -7,15 +7,15 @@ import {
   closeDialog,
   confirmPlan,
   LAPTOP,
-  openPageOf,
+  openWebUi,
   PHONE,
   planAction,
-  scriptComplaints,
+  scriptErrors,
   showView,
 } from "../../kits/browser/page_kit.ts";
 import { findUnknownUsage } from "../../kits/cli/usage_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { createTestRepository, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import {
   connectPostgres,
@@ -93,12 +93,12 @@ async function signsIn({ cluster, browser }: Fixture): Promise<void> {
   await tab.tools.send("Page.reload");
   await tab.untilText("[role=alert]", TOKEN_REFUSED);
   assertEquals(await tab.run("sessionStorage.getItem('token')"), null);
-  assertEquals(scriptComplaints(tab), []);
+  assertEquals(scriptErrors(tab), []);
 }
 
 async function switchesOver({ cluster, tab }: Fixture): Promise<void> {
   const { primary, epoch } = await cluster.settled();
-  using _session = await connectPostgres({ place: present(cluster.routers()[0], "a router"), user: "postgres" });
+  using _session = await connectPostgres({ address: present(cluster.routers()[0], "a router"), user: "postgres" });
   await tab.untilText(".router", "1 client");
 
   const text = await openPlan(tab, WEB_UI.switchoverButton);
@@ -107,7 +107,7 @@ async function switchesOver({ cluster, tab }: Fixture): Promise<void> {
     /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would be terminated[^]*pgraft ctl switchover/,
   );
   assertEquals(await accessibilityFaults(tab), []);
-  assertEquals((await cluster.opened()).epoch, epoch, "a dry run changes nothing");
+  assertEquals((await cluster.untilWritable()).epoch, epoch, "a dry run changes nothing");
 
   const outcome = await confirmPlan(tab);
   const next = (await cluster.settled()).primary;
@@ -228,7 +228,7 @@ async function showsBlockers({ cluster, tab }: Fixture): Promise<void> {
   await primary.query(`create role ${name} login superuser password '${TEST_PASSWORD}'`);
   await primary.query(`create database ${name}`);
   await runCtl(cluster, `config set 'app.note=${XSS_PAYLOAD}' --comment '${XSS_PAYLOAD}'`);
-  const login = { place: { host: "127.0.0.1", port: primary.port }, user: XSS_PAYLOAD, database: XSS_PAYLOAD };
+  const login = { address: { host: "127.0.0.1", port: primary.port }, user: XSS_PAYLOAD, database: XSS_PAYLOAD };
   using holder = await connectPostgres(login);
   using waiter = await connectPostgres(login);
   await holder.query(`set application_name = ${text}; create table orders ()`);
@@ -298,7 +298,7 @@ async function hidesCancelForWaitingCommit({ cluster, tab }: Fixture): Promise<v
 
 async function survivesNodeFailures({ cluster, browser }: Fixture): Promise<void> {
   const { primary, epoch } = await cluster.settled();
-  const tab = await openPageOf(browser, primary);
+  const tab = await openWebUi(browser, primary);
   await tab.untilText("[data-chart=commit_ms]", /\d m?s\s+(\d\d:\d\d\s+){3}peak/);
   await openPlan(tab, RELOAD_BUTTON);
 
@@ -309,7 +309,7 @@ async function survivesNodeFailures({ cluster, browser }: Fixture): Promise<void
   }).observe(document.body, { subtree: true, characterData: true, childList: true })`);
 
   await primary.kill();
-  const next = (await cluster.opened(epoch)).primary;
+  const next = (await cluster.untilWritable(epoch)).primary;
   await tab.untilText(".node.primary", `node${next.id}`);
   await tab.untilText("[data-code=node_unreachable]", `pgraft on node${primary.id} is unreachable`);
   await tab.untilText("dialog", "The primary has changed");
@@ -330,7 +330,7 @@ async function survivesNodeFailures({ cluster, browser }: Fixture): Promise<void
 
   for (const node of cluster.nodes) node.restart();
   await tab.untilText("h1", /^Writable/);
-  assertEquals(scriptComplaints(tab), []);
+  assertEquals(scriptErrors(tab), []);
   assertEquals(externalRequests(cluster, tab), []);
 }
 
@@ -363,10 +363,10 @@ const STEPS: readonly (readonly [string, (fixture: Fixture) => Promise<void>])[]
 Deno.test({
   ...needing("the web UI", "chromium"),
   async fn(t): Promise<void> {
-    await using target = await makeTestTarget();
+    await using target = await createTestRepository();
     await using browser = await startBrowser();
     await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...target.flags } }, async (cluster) => {
-      const tab = await openPageOf(browser, cluster.node(1));
+      const tab = await openWebUi(browser, cluster.node(1));
       const fixture = { cluster, browser, tab };
 
       await t.step("loads without console errors, and removes the token from the URL", async () => {
@@ -379,7 +379,7 @@ Deno.test({
       }
 
       await t.step("raises no script error, and sends requests only to the cluster's nodes", () => {
-        assertEquals([scriptComplaints(tab), externalRequests(cluster, tab)], [[], []]);
+        assertEquals([scriptErrors(tab), externalRequests(cluster, tab)], [[], []]);
       });
 
       await tab.goTo("about:blank");

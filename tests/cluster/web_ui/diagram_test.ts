@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { startBrowser } from "../../kits/browser/browser.ts";
-import { LAPTOP, openPageOf } from "../../kits/browser/page_kit.ts";
+import { LAPTOP, openWebUi } from "../../kits/browser/page_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { needing } from "../../kits/programs.ts";
 
@@ -35,7 +35,7 @@ Deno.test(
   () =>
     withPgCluster({ size: 1 }, async (cluster) => {
       await using browser = await startBrowser();
-      const tab = await openPageOf(browser, cluster.node(1));
+      const tab = await openWebUi(browser, cluster.node(1));
       await tab.setScreen(LAPTOP);
 
       assertEquals(await tab.run(FIND_OVERFLOWS), "");

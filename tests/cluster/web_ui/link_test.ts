@@ -5,7 +5,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { AUDIT_FILE } from "../../../server/platform/http/audit.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { accessibilityFaults, type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
-import { closeDialog, planAction, scriptComplaints, showView } from "../../kits/browser/page_kit.ts";
+import { closeDialog, planAction, scriptErrors, showView } from "../../kits/browser/page_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -116,7 +116,7 @@ Deno.test({
 
           await showView(tab, "");
           await primary.kill();
-          await cluster.opened(epoch);
+          await cluster.untilWritable(epoch);
           await tab.untilText("[data-code=node_unreachable]", "pgraft serve");
           assertMatch(await planAction(tab, "Replace"), /replaces node\d under the same name/);
           await closeDialog(tab);
@@ -132,7 +132,7 @@ Deno.test({
         });
 
         // Neither a link (which contains a tilde) nor a token has leaked into a URL or a referrer.
-        assertEquals([scriptComplaints(tab), requestLog.filter((request) => /~|pgraft_/.test(request))], [[], []]);
+        assertEquals([scriptErrors(tab), requestLog.filter((request) => /~|pgraft_/.test(request))], [[], []]);
         await tab.goTo("about:blank");
         await balancer.shutdown();
       },

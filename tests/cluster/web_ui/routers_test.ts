@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { startBrowser } from "../../kits/browser/browser.ts";
-import { openPageOf, scriptComplaints } from "../../kits/browser/page_kit.ts";
+import { openWebUi, scriptErrors } from "../../kits/browser/page_kit.ts";
 import { startFakeRouters } from "../../kits/postgres/fake_routers.ts";
 import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { needing } from "../../kits/programs.ts";
@@ -15,7 +15,7 @@ Deno.test(
   () =>
     withSessionCluster({ size: 1 }, async (cluster) => {
       await using browser = await startBrowser();
-      const tab = await openPageOf(browser, cluster.node(1));
+      const tab = await openWebUi(browser, cluster.node(1));
       const isLast = (index: number): boolean => index === ROUTER_COUNT - 1;
       const routers = Array.from({ length: ROUTER_COUNT }, (_, index) => ({
         address: `127.0.1.${index + 1}`,
@@ -29,6 +29,6 @@ Deno.test(
       assertEquals(await tab.textOf(".standalone .router.warning:first-child strong"), "127.0.1.12");
       assertEquals(await tab.run("document.querySelectorAll('.standalone li').length"), 6, "the list is truncated");
       assertEquals(await tab.run("document.getElementById('injected')"), null, "the error's markup is escaped");
-      assertEquals(scriptComplaints(tab), []);
+      assertEquals(scriptErrors(tab), []);
     }),
 );

@@ -11,15 +11,15 @@ import { accessibilityFaults, type BrowserTab, startBrowser } from "../../kits/b
 import {
   closeDialog,
   LAPTOP,
-  openPageOf,
+  openWebUi,
   PHONE,
   planAction,
-  scriptComplaints,
+  scriptErrors,
   showView,
 } from "../../kits/browser/page_kit.ts";
 import { type Authority, type CertificateFiles, makeAuthority, replaceFiles } from "../../kits/certificates/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, type TestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { createTestRepository, type TestRepository, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { hasProgram, runTool } from "../../kits/programs.ts";
@@ -37,7 +37,7 @@ const WARM_SAMPLES = 48;
 interface Fixture {
   readonly cluster: PgCluster;
   readonly tab: BrowserTab;
-  readonly target: TestTarget;
+  readonly target: TestRepository;
   readonly authority: Authority;
   readonly certificate: CertificateFiles;
 }
@@ -139,7 +139,7 @@ const FAULTS: readonly Fault[] = [{
   async inject({ cluster, tab }): Promise<void> {
     const { primary, epoch } = await cluster.settled();
     await primary.kill();
-    await cluster.opened(epoch);
+    await cluster.untilWritable(epoch);
 
     await tab.untilText(".view", /[1-9] clients?[^]*lag[^]*is unreachable[^]*there was a failover/);
     await screenshotAndAudit(tab, "failover", "screen");
@@ -210,7 +210,7 @@ async function runAllSteps(t: Deno.TestContext, fixture: Fixture): Promise<void>
   // Clients give the diagram and the charts something to show.
   await using clients = new AsyncDisposableStack();
   for (const { router } of cluster.nodes.slice(0, 2)) {
-    clients.use(await connectPostgres({ place: { host: "127.0.0.1", port: router.readOnly }, user: "postgres" }));
+    clients.use(await connectPostgres({ address: { host: "127.0.0.1", port: router.readOnly }, user: "postgres" }));
     const ledger = startLedger({ hosts: [{ host: "127.0.0.1", port: router.readWrite }], writers: 3, everyMs: 40 });
     clients.use(ledger);
   }
@@ -220,7 +220,7 @@ async function runAllSteps(t: Deno.TestContext, fixture: Fixture): Promise<void>
     await t.step(fault.name, () => assertFaultIsReported(fixture, fault));
   }
   await t.step("the other views", () => captureOtherViews(fixture));
-  assertEquals(scriptComplaints(tab), []);
+  assertEquals(scriptErrors(tab), []);
 }
 
 Deno.test({
@@ -228,7 +228,7 @@ Deno.test({
   ignore: !hasProgram("chromium") || Deno.uid() !== 0,
   async fn(t): Promise<void> {
     await Deno.mkdir(SCREENSHOT_DIR, { recursive: true });
-    await using target = await makeTestTarget();
+    await using target = await createTestRepository();
     await using browser = await startBrowser();
 
     // Node 3 gets its own certificate, which one fault replaces, and a tmpfs, which another fault fills.
@@ -251,7 +251,7 @@ Deno.test({
       },
     }, async (cluster) => {
       try {
-        const tab = await openPageOf(browser, cluster.node(1));
+        const tab = await openWebUi(browser, cluster.node(1));
         await runAllSteps(t, { cluster, tab, target, authority, certificate });
       } finally {
         await runTool(["umount", "--lazy", cluster.node(3).agent.directory]);

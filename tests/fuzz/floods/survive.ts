@@ -9,7 +9,7 @@ import {
   SHORT_TIMEOUTS,
   startLedger,
 } from "../../kits/postgres/mod.ts";
-import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { type Flood, FLOODS, type FloodSize, READER, UNAUTHENTICATED } from "./floods.ts";
 import type { FloodArguments } from "./main.ts";
 
@@ -53,8 +53,8 @@ async function outlive(cluster: PgCluster, flood: Flood, size: FloodSize): Promi
   const sizesBefore = flooded.map(residentBytes);
   const flooding = runFlood({ name: flood.name, target, ...size });
   const halfMs = 500 * size.seconds;
-  await untilWritten(ledger, performance.now() + halfMs);
-  assertEquals((await cluster.opened()).epoch, before.epoch);
+  await untilLogged(ledger, performance.now() + halfMs);
+  assertEquals((await cluster.untilWritable()).epoch, before.epoch);
   const refused = ledger.rows().slice(first).filter(({ outcome }) => outcome !== "acknowledged");
   assertEquals(refused, []);
   const { kind } = await post(before.primary, "/v1/switchover", {});
@@ -66,7 +66,7 @@ async function outlive(cluster: PgCluster, flood: Flood, size: FloodSize): Promi
   await cluster.settled();
   const since = (await cluster.history()).filter(({ epoch }) => epoch > before.epoch);
   assertEquals(since.map(({ kind }) => kind), ["switchover"]);
-  assertSound(await checkLedger(cluster, ledger));
+  assertLedgerIntact(await checkLedger(cluster, ledger));
 }
 
 function residentBytes(node: ClusterNode): number {
@@ -75,7 +75,7 @@ function residentBytes(node: ClusterNode): number {
 }
 
 /** Keeps waiting for acknowledged rows until the given time. */
-async function untilWritten(ledger: Ledger, ms: number): Promise<void> {
+async function untilLogged(ledger: Ledger, ms: number): Promise<void> {
   while (performance.now() < ms) await ledger.untilAcknowledged(1);
 }
 

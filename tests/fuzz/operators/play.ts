@@ -100,8 +100,8 @@ async function ask(game: Game, who: string, request: OperatorCall): Promise<bool
 
 /** Tries every server and returns whether any accepts a write. */
 async function canWrite({ cluster }: Game): Promise<boolean> {
-  const tries = cluster.hosts().map(async (place) => {
-    using client = await connectPostgres({ place, timeoutMs: CONNECT_TIMEOUT_MS });
+  const tries = cluster.hosts().map(async (address) => {
+    using client = await connectPostgres({ address, timeoutMs: CONNECT_TIMEOUT_MS });
     await client.query("insert into operated values (1)", WRITE_TIMEOUT_MS);
   });
   const outcomes = await Promise.allSettled(tries);

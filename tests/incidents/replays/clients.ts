@@ -60,7 +60,7 @@ export const REPLAYS: Replays = {
         outcomeOf(async () => {
           while (true) sessions.use(await connect());
         });
-      await openUntilRejected(() => connectPostgres({ place: { ...primary.router, port: PORTS.postgres } }));
+      await openUntilRejected(() => connectPostgres({ address: { ...primary.router, port: PORTS.postgres } }));
       await scene.verifyFault(
         "a superuser is rejected",
         async () => await openUntilRejected(() => primary.connect()) === TOO_MANY_CONNECTIONS,
@@ -79,7 +79,8 @@ export const REPLAYS: Replays = {
     run: async (scene) => {
       const { primary, standby } = scene;
       await startPgBouncer(standby);
-      const connect = (): Promise<WireConnection> => connectPostgres({ place: { ...standby.router, port: POOL.port } });
+      const connect = (): Promise<WireConnection> =>
+        connectPostgres({ address: { ...standby.router, port: POOL.port } });
       using sessions = new DisposableStack();
       const queries: Promise<string>[] = [];
       while (queries.length < POOL.size) {
@@ -106,8 +107,8 @@ export const REPLAYS: Replays = {
     run: async (scene) => {
       const { primary, standby } = scene;
       const countBlocked = (): Promise<number> => countSessions(primary, "wait_event = 'relation'");
-      using reader = await connectPostgres({ place: primary.router });
-      using writer = await connectPostgres({ place: standby.router });
+      using reader = await connectPostgres({ address: primary.router });
+      using writer = await connectPostgres({ address: standby.router });
       await reader.query("begin; table orders");
       const migration = outcomeOf(() => primary.sql("alter table orders add column note text"));
       await waitFor("the migration waits", countBlocked);
@@ -125,7 +126,7 @@ export const REPLAYS: Replays = {
       const { primary, standbys } = scene;
       using sessions = new DisposableStack();
       const connect = async (host: Host, port: number): Promise<WireConnection> =>
-        sessions.use(await connectPostgres({ place: { ...host.router, port } }));
+        sessions.use(await connectPostgres({ address: { ...host.router, port } }));
       const batch = await connect(primary, PORTS.readWrite);
       const insertInSubtransaction = `begin ${INSERT_ORDER}; exception when unique_violation then null; end`;
       await batch.query(`begin; do 'begin for i in 1..100000 loop ${insertInSubtransaction}; end loop; end'`);
@@ -157,7 +158,7 @@ export const REPLAYS: Replays = {
       using sessions = new DisposableStack();
       const writers: WireConnection[] = [];
       while (writers.length < NOTIFY_CLIENTS) {
-        writers.push(sessions.use(await connectPostgres({ place: primary.router })));
+        writers.push(sessions.use(await connectPostgres({ address: primary.router })));
       }
       let isLoaded = true;
       const outcomes = writers.map((writer) =>
@@ -183,7 +184,7 @@ export const REPLAYS: Replays = {
     run: async (scene) => {
       const { testbed, primary } = scene;
       using sessions = new DisposableStack();
-      const runaway = sessions.use(await connectPostgres({ place: primary.router }));
+      const runaway = sessions.use(await connectPostgres({ address: primary.router }));
       // Session-level locks outlive the error. Each repetition takes the entries that other sessions have released.
       const lockAll = "select count(pg_advisory_lock(id)) from (select generate_series(1, 10000000) as id) as ids";
       const fill = (): Promise<string> => outcomeOf(() => runaway.query(lockAll, QUERY_TIMEOUT_MS));
@@ -206,7 +207,8 @@ export const REPLAYS: Replays = {
     run: async (scene) => {
       const { testbed, primary, standby } = scene;
       await startPgBouncer(primary);
-      const connect = (): Promise<WireConnection> => connectPostgres({ place: { ...primary.router, port: POOL.port } });
+      const connect = (): Promise<WireConnection> =>
+        connectPostgres({ address: { ...primary.router, port: POOL.port } });
       using sessions = new DisposableStack();
       const clients: WireConnection[] = [];
       while (clients.length < POOL.size) {
@@ -255,8 +257,8 @@ export const REPLAYS: Replays = {
     setUp: createOrders,
     run: async (scene) => {
       const { testbed, primary } = scene;
-      using writer = await connectPostgres({ place: primary.router });
-      using reader = await connectPostgres({ place: primary.router });
+      using writer = await connectPostgres({ address: primary.router });
+      using reader = await connectPostgres({ address: primary.router });
       const sleep = outcomeOf(() => writer.query("select pg_sleep(3600)", QUERY_TIMEOUT_MS));
       await waitFor("a statement runs", () => countSessions(primary, "wait_event = 'PgSleep'"));
       await requestCancel(primary.router, writer.cancelKey);
@@ -292,7 +294,7 @@ export const REPLAYS: Replays = {
       await client.spawn(`{ echo 'begin; lock table orders;'; sleep infinity; } | psql ${urlOf(standby)}`);
       await waitFor("the client holds the lock", () => countSessions(primary, "state = 'idle in transaction'"));
       await client.powerOff();
-      using writer = await connectPostgres({ place: primary.router });
+      using writer = await connectPostgres({ address: primary.router });
       const write = outcomeOf(() => writer.query(INSERT_ORDER, RECOVERY_TIMEOUT_MS));
       await scene.verifyFault("a write waits for the lock", () => countSessions(primary, "wait_event = 'relation'"));
       assertEquals(await write, "ok");

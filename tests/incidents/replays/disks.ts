@@ -71,7 +71,7 @@ export const REPLAYS: Replays = {
         await testbed.ctl("switchover --yes");
         await testbed.ctl(`node reinit ${primary.name} --yes`);
       });
-      using _session = await connectPostgres({ place: primary.router, database: "app" });
+      using _session = await connectPostgres({ address: primary.router, database: "app" });
       await waitFor("the node can open the database", async () => await tryLogin(primary, "app") === "ok");
     },
   },

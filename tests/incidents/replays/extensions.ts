@@ -71,7 +71,7 @@ export const REPLAYS: Replays = {
       for (let crash = 1; crash <= CRASHES; crash++) {
         // The extension does not wait until the former primary has rejoined, so a crash may interrupt its rewind.
         const primary = await scene.testbed.primary();
-        using session = await connectPostgres({ place: primary.router });
+        using session = await connectPostgres({ address: primary.router });
         const [pid] = (await session.query("select pg_backend_pid()")).rows;
         await primary.sh(`kill -SEGV ${pid}`);
         await scene.verifyFault(

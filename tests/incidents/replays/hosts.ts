@@ -91,7 +91,7 @@ export const REPLAYS: Replays = {
 
       await primary.kill();
       const successor = await scene.expectNewPrimary();
-      using session = await connectPostgres({ place: successor.router, database: "shop" });
+      using session = await connectPostgres({ address: successor.router, database: "shop" });
       await session.query("create table orders ()");
       await primary.powerOn();
     },
@@ -188,7 +188,7 @@ export const REPLAYS: Replays = {
       // Each reload is logged.
       await primary.sh("for _ in {1..20}; do systemctl reload pgraft; sleep 1; done");
       await expectSamePrimary(scene);
-      using _session = await connectPostgres({ place: primary.router });
+      using _session = await connectPostgres({ address: primary.router });
       assert(!hasLoggedReload());
       await primary.signal(LOG_COLLECTOR, "CONT");
       await waitFor("the blocked messages arrive", hasLoggedReload);
@@ -220,7 +220,7 @@ export const REPLAYS: Replays = {
         await scene.expectWrites();
       }
       await waitFor("the router accepts clients", async () => {
-        using session = await connectPostgres({ place: primary.router });
+        using session = await connectPostgres({ address: primary.router });
         return await session.query("select 1");
       });
     },
@@ -284,7 +284,7 @@ export const REPLAYS: Replays = {
       const queries: Promise<string>[] = [];
       primary.cgroup.limitCpu(THROTTLING.cores);
       while (queries.length < THROTTLING.queries) {
-        const session = sessions.use(await connectPostgres({ place: primary.router }));
+        const session = sessions.use(await connectPostgres({ address: primary.router }));
         queries.push(outcomeOf(() => session.query("do 'begin loop end loop; end'", THROTTLING.queryTimeoutMs)));
       }
       await scene.verifyFault("the host is throttled", () => primary.cgroup.throttledPeriods > THROTTLING.periods);

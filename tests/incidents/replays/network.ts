@@ -65,7 +65,7 @@ function verifyDrops(scene: Scene): Promise<void> {
 
 /** Commits through the router of a host. Both the statement and its WAL record need full-size packets. */
 async function writeLargeRecord(host: Host): Promise<true> {
-  using session = await connectPostgres({ place: host.router });
+  using session = await connectPostgres({ address: host.router });
   const payload = "x".repeat(8 * PATH_MTU);
   await session.query(`select pg_logical_emit_message(true, 'load', '${payload}')`, LARGE_WRITE_TIMEOUT_MS);
   return true;
@@ -160,7 +160,7 @@ export const REPLAYS: Replays = {
       await changeLinks(scene.testbed, scene.primary, { isCut: true });
       await verifyDrops(scene);
       const successor = await scene.expectNewPrimary();
-      using session = await connectPostgres({ place: successor.router });
+      using session = await connectPostgres({ address: successor.router });
       await restoreLinks(scene.testbed);
       await scene.testbed.untilHealthy();
       await session.query("select 1");

@@ -280,7 +280,7 @@ export const REPLAYS: Replays = {
   "replication/wal-senders-exhausted": {
     run: async (scene) => {
       const { primary, standby } = scene;
-      const place = { socket: primary.path(`${DATA_DIR}/run/.s.PGSQL.${PORTS.postgres}`) };
+      const address = { socket: primary.path(`${DATA_DIR}/run/.s.PGSQL.${PORTS.postgres}`) };
       const maxSenders = Number(await primary.sql("show max_wal_senders"));
       using sessions = new DisposableStack();
       // The standby must not reconnect before a client has taken its place.
@@ -288,7 +288,7 @@ export const REPLAYS: Replays = {
       await primary.sql(selectFromSlot("pg_terminate_backend(active_pid, 5000)", standby));
       const outcome = await outcomeOf(async () => {
         for (let count = 0; count <= maxSenders; count++) {
-          sessions.use(await connectPostgres({ place, isReplication: true }));
+          sessions.use(await connectPostgres({ address, isReplication: true }));
         }
       });
       await standby.signal(/walreceiver/, "CONT");
@@ -329,7 +329,7 @@ export const REPLAYS: Replays = {
     run: async (scene) => {
       const { testbed, primary, standby } = scene;
       const connectReader = (host: Host): Promise<WireConnection> =>
-        connectPostgres({ place: { ...host.router, port: PORTS.readOnly } });
+        connectPostgres({ address: { ...host.router, port: PORTS.readOnly } });
       const valueOf = async (reader: WireConnection, query: string): Promise<unknown> =>
         (await reader.query(query)).rows[0]?.[0];
       using sessions = new DisposableStack();
@@ -405,7 +405,7 @@ export const REPLAYS: Replays = {
       await crashWithUnsentWal(scene);
       await scene.verifyFault("the crashed primary has many files", () => files > MANY.files);
       const successor = await scene.expectNewPrimary();
-      using session = await connectPostgres({ place: successor.router, database: `tenant${MANY.databases}` });
+      using session = await connectPostgres({ address: successor.router, database: `tenant${MANY.databases}` });
       await session.query("create table orders ()");
       await primary.powerOn();
       await waitFor("the rewind succeeds", () => REWIND_COMPLETED.test(primary.log()));

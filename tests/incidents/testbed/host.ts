@@ -117,7 +117,7 @@ export class Host implements AsyncDisposable {
 
   /** Connects as the superuser over pgraft's Unix socket. */
   connect(database = "postgres"): Promise<WireConnection> {
-    return connectPostgres({ place: { socket: this.path(`${DATA_DIR}/run/.s.PGSQL.${PORTS.postgres}`) }, database });
+    return connectPostgres({ address: { socket: this.path(`${DATA_DIR}/run/.s.PGSQL.${PORTS.postgres}`) }, database });
   }
 
   /** Runs statements as the superuser, and returns the first value of the last result, or else an empty string. */

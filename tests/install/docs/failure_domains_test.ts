@@ -9,7 +9,7 @@ import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/ma
 import { docBlock } from "../../kits/docs/mod.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
-import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { createTestRepository } from "../../kits/postgres/backup_kit.ts";
 
 const ignore = !canMakeNetworks();
 const METRICS = "curl -sS --unix-socket /var/lib/pgraft/api.sock localhost/metrics";
@@ -221,7 +221,7 @@ Deno.test(
 );
 
 Deno.test(`a cluster without failure domains gets zones, and is restored (${MACHINES_NEED})`, { ignore }, async (t) => {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   await withMachines(async ({ add }) => {
     const [one, two, witness] = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")];
     const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];

@@ -10,8 +10,8 @@ import { sendSignal } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { runBesideNode } from "../../kits/docs/shell_kit.ts";
-import { giveToNodes, PGRAFT_IN_SHELL, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
+import { chownToNodeUser, PGRAFT_IN_SHELL, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import { ctlSocketOf } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
@@ -52,7 +52,7 @@ async function startSource({ root }: PgCluster): Promise<number> {
   const [port = 0] = allocatePorts(1);
   const directory = join(root, "source");
   await Deno.mkdir(directory);
-  await giveToNodes(directory);
+  await chownToNodeUser(directory);
   await runAsNodeUser(
     findProgram("initdb"),
     ...["-D", directory, "-U", "postgres", "-E", "UTF8", "--locale=C", "--no-sync"],
@@ -67,13 +67,13 @@ async function startSource({ root }: PgCluster): Promise<number> {
 }
 
 async function onSource(port: number, sql: string, database = "shop"): Promise<(readonly (string | null)[])[]> {
-  using connection = await connectPostgres({ place: { host: "127.0.0.1", port }, database });
+  using connection = await connectPostgres({ address: { host: "127.0.0.1", port }, database });
   return [...(await connection.query(sql, CHANGE_TIMEOUT_MS)).rows];
 }
 
 /** Writes until the session is terminated, and returns why it ended. */
 async function writeOrders(port: number): Promise<string> {
-  using connection = await connectPostgres({ place: { host: "127.0.0.1", port }, database: "shop" });
+  using connection = await connectPostgres({ address: { host: "127.0.0.1", port }, database: "shop" });
   try {
     while (true) await connection.query(`${WRITE}; select pg_sleep(0.02)`, CHANGE_TIMEOUT_MS);
   } catch (error) {
@@ -96,7 +96,7 @@ async function countWarningNodes(cluster: PgCluster): Promise<number> {
 }
 
 async function reportsConflict({ cluster, port, run }: Migration): Promise<void> {
-  const { primary } = await cluster.opened();
+  const { primary } = await cluster.untilWritable();
   assertEquals(await countWarningNodes(cluster), 0);
 
   // A row on the subscriber conflicts with the source's next insert.
@@ -113,7 +113,7 @@ async function reportsConflict({ cluster, port, run }: Migration): Promise<void>
 }
 
 async function addUnsafeSubscriptions({ cluster, port, run }: Migration): Promise<void> {
-  const { primary } = await cluster.opened();
+  const { primary } = await cluster.untilWritable();
   const password = await Deno.readTextFile(join(cluster.root, "password"));
   for (const [name, commit] of Object.entries(UNSAFE_SUBSCRIPTIONS)) {
     await onSource(port, `create table ${name} (n int); create publication ${name} for table ${name}`, "postgres");
@@ -152,7 +152,7 @@ async function untilUnsafeTablesHave(node: PgNode, n: number): Promise<void> {
 
 /** Loses the primary at the worst moment: it has applied rows, and has sent none of them to a standby. */
 async function failsOverWithUnsentRows({ cluster, port }: Migration): Promise<void> {
-  const { primary, epoch } = await cluster.opened();
+  const { primary, epoch } = await cluster.untilWritable();
   for (const [pid] of await rowsOf(primary, "select pid from pg_stat_replication")) sendSignal(Number(pid), "SIGSTOP");
 
   // Two workers wait for a standby: the guide's, and the one that is then restarted.
@@ -169,7 +169,7 @@ async function failsOverWithUnsentRows({ cluster, port }: Migration): Promise<vo
   await primary.kill();
 
   // The unsafe subscriptions have lost row 2.
-  const next = (await cluster.opened(epoch)).primary;
+  const next = (await cluster.untilWritable(epoch)).primary;
   await insertIntoUnsafeTables(port, 3);
   await untilUnsafeTablesHave(next, 3);
   for (const name of Object.keys(UNSAFE_SUBSCRIPTIONS)) {
@@ -187,7 +187,7 @@ async function cutsOver({ cluster, port, run }: Migration, writer: Promise<strin
   assertEquals(await run(compare), "The rows are the same\n");
 
   // The guide's comparison is right, and notices a difference.
-  const { primary } = await cluster.opened();
+  const { primary } = await cluster.untilWritable();
   for (const sql of ["select id, amount, extract(epoch from at) from orders order by id", `table "Odd 'notes'"`]) {
     assertEquals(await rowsOf(primary, sql, SHOP), await onSource(port, sql));
   }
@@ -215,14 +215,14 @@ Deno.test("docs/start/migrate.md migrates every row of a live database, across a
     const port = await startSource(cluster);
     /** Runs commands of the guide on a standby, and expects the exit `code`. */
     const run = async (script: string, code = 0): Promise<string> => {
-      const { primary } = await cluster.opened();
+      const { primary } = await cluster.untilWritable();
       const node = cluster.cluster.up().find(({ id }) => id !== primary.id);
       assert(node);
       const shell = docBlock("docs/start/migrate.md#shell", {
         "host=shop.example.com port=5432 sslmode=require": `host=127.0.0.1 port=${port}`,
         "pgraft ctl sql": `${PGRAFT_IN_SHELL} ctl sql --api ${ctlSocketOf(cluster, node.id)}`,
       });
-      return await runBesideNode(node, `cd ${cluster.root}\n${shell}${script}`, code);
+      return await runShellOnNode(node, `cd ${cluster.root}\n${shell}${script}`, code);
     };
     const migration = { cluster, port, run };
     const writer = writeOrders(port);

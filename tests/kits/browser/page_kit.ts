@@ -9,7 +9,7 @@ export const LAPTOP: ScreenOptions = { width: 1280, height: 800, scheme: "light"
 export const PHONE: ScreenOptions = { width: 360, height: 740, scheme: "dark" };
 
 /** Opens a node's page with its token, and waits for the picture. */
-export async function openPageOf(browser: Browser, { agent }: PgNode): Promise<BrowserTab> {
+export async function openWebUi(browser: Browser, { agent }: PgNode): Promise<BrowserTab> {
   const tab = await browser.openTab();
   await tab.setScreen(LAPTOP);
   await tab.goTo(`${agent.client.url}/#token=${agent.token}`);
@@ -62,6 +62,6 @@ export async function closeDialog(tab: BrowserTab): Promise<void> {
 }
 
 /** The console's errors, without Chromium's own line for each request that a node refused or could not answer. */
-export function scriptComplaints({ complaints }: BrowserTab): string[] {
+export function scriptErrors({ complaints }: BrowserTab): string[] {
   return complaints.filter((line) => !line.startsWith("Failed to load resource"));
 }

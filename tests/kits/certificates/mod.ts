@@ -5,7 +5,7 @@
  */
 import { join } from "node:path";
 import { withTempDirectory } from "../base/directory.ts";
-import { giveToNodes } from "../nodes/mod.ts";
+import { chownToNodeUser } from "../nodes/mod.ts";
 import { runTool } from "../programs.ts";
 
 /** A certificate and its key, as files. */
@@ -80,7 +80,7 @@ export async function makeAuthority(directory: string, name = "authority", days 
         ...["-in", request, "-out", files.cert],
       ]);
       await Deno.chmod(files.key, 0o600);
-      await giveToNodes(files.key);
+      await chownToNodeUser(files.key);
       return files;
     },
   };
@@ -107,14 +107,14 @@ commonName = supplied
 
 /** Runs a function with a temporary directory for certificates. */
 export function withCertificates<T>(run: (directory: string) => Promise<T>): Promise<T> {
-  return withTempDirectory((directory) => giveToNodes(directory).then(() => run(directory)));
+  return withTempDirectory((directory) => chownToNodeUser(directory).then(() => run(directory)));
 }
 
 /** Replaces a certificate and its key, as a renewal does. */
 export async function replaceFiles(from: CertificateFiles, to: CertificateFiles): Promise<void> {
   for (const file of ["cert", "key"] as const) {
     await Deno.copyFile(from[file], `${to[file]}.new`);
-    await giveToNodes(`${to[file]}.new`);
+    await chownToNodeUser(`${to[file]}.new`);
     await Deno.rename(`${to[file]}.new`, to[file]);
   }
 }

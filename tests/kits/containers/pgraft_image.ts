@@ -57,25 +57,25 @@ export async function untilContainersServe(containers: readonly TestContainer[])
 }
 
 /** Runs a statement that may be repeated, until it succeeds, and returns the first column. */
-export function queryWhenOpen(place: WireAddress, sql: string): Promise<(string | null)[]> {
+export function queryWhenOpen(address: WireAddress, sql: string): Promise<(string | null)[]> {
   return until(async () => {
-    using connection = await connectPostgres({ place });
+    using connection = await connectPostgres({ address });
     return (await connection.query(sql)).rows.map(([value = null]) => value);
   }, { what: sql, timeoutMs: CLUSTER_TIMEOUT_MS });
 }
 
 /** Creates the ledger's table and starts a client that writes through routers. The list may change meanwhile. */
 export async function startRoutedLedger(hosts: readonly WireAddress[]): Promise<Ledger> {
-  for (const place of hosts) {
-    await queryWhenOpen(place, `create table if not exists ${LEDGER_TABLE} (writer int, number int)`);
+  for (const address of hosts) {
+    await queryWhenOpen(address, `create table if not exists ${LEDGER_TABLE} (writer int, number int)`);
   }
   return startLedger({ hosts, writers: 1, everyMs: 10, connectMs: 5000 });
 }
 
 /** Asserts that the client still writes, and that every acknowledged row is there. */
-export async function assertNoRowLost(ledger: Ledger, place: WireAddress): Promise<void> {
+export async function assertNoRowLost(ledger: Ledger, address: WireAddress): Promise<void> {
   await ledger.untilAcknowledged(5);
   const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
-  const present = new Set(await queryWhenOpen(place, `select number from ${LEDGER_TABLE}`));
+  const present = new Set(await queryWhenOpen(address, `select number from ${LEDGER_TABLE}`));
   assertEquals(acknowledged.filter(({ number }) => !present.has(String(number))), []);
 }

@@ -72,7 +72,7 @@ async function boot(stack: AsyncDisposableStack, name: string): Promise<ManagedP
   }));
   await until(() => init.output().includes("booted") || null, {
     what: `${name} has booted`,
-    vain: () => init.status() && new Error(init.output()),
+    abortIf: () => init.status() && new Error(init.output()),
   });
   return init;
 }

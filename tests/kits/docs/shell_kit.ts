@@ -14,7 +14,7 @@ const SCRIPT_TIMEOUT_MS = 600_000;
  * @param code The exit code that it must have.
  * @returns Its output.
  */
-export async function runBesideNode(node: ClusterNode, script: string, code = 0): Promise<string> {
+export async function runShellOnNode(node: ClusterNode, script: string, code = 0): Promise<string> {
   const words = readCommandLine(node.process().pid).slice(0, -1);
   const settings = quoteForShell(words.slice(words.indexOf("serve") + 1));
   const api = quoteForShell(["--api", `${node.directory}/api.sock`]);

@@ -10,7 +10,7 @@ import { messageOf, present, sendSignal } from "../../../base/mod.ts";
 import { dataMajor } from "../../../pg/instance/mod.ts";
 import { print } from "../base/print.ts";
 import { okValue, until } from "../nodes/mod.ts";
-import { LONG_STATEMENT_MS } from "../postgres/hardship_kit.ts";
+import { LONG_STATEMENT_MS } from "../postgres/fault_test_kit.ts";
 import {
   connectPostgres,
   type PgCluster,
@@ -92,7 +92,7 @@ export const EVENTS = {
     plain: (server) => server.restart("immediate"),
     async cluster({ cluster, before: { primary, epoch } }): Promise<void> {
       await primary.kill();
-      if (cluster.nodes.length > 1) await cluster.opened(epoch);
+      if (cluster.nodes.length > 1) await cluster.untilWritable(epoch);
       primary.restart();
     },
   },
@@ -167,19 +167,19 @@ async function runOnCluster(scenario: FaultUnderLoad, [state, event]: Cell, able
   using sessions = new DisposableStack();
   const pid = await enter(
     state,
-    (user) => connectPostgres({ place: { host: "127.0.0.1", port: primary.port, user } }),
+    (user) => connectPostgres({ address: { host: "127.0.0.1", port: primary.port, user } }),
     sessions,
   );
   const sinceMs = performance.now();
   const happening = event.cluster(scenario, pid, state);
-  if (event.plain) await Promise.all([happening, cluster.opened(epoch)]);
+  if (event.plain) await Promise.all([happening, cluster.untilWritable(epoch)]);
   else await happening;
   const tookMs = Math.round(performance.now() - sinceMs);
   if (state.blocksStandbys) sessions.dispose();
   const whole = await cluster.settled();
   sessions.dispose();
   assert(whole.epoch <= epoch + (event.plain ? MAX_EPOCHS : 0), `epoch ${epoch} has become ${whole.epoch}`);
-  const connect: Connect = (user) => connectPostgres({ place: present(cluster.routers()[0], "a router"), user });
+  const connect: Connect = (user) => connectPostgres({ address: present(cluster.routers()[0], "a router"), user });
   await until(() => runAs(connect, "app", ["select"]).then(() => true), { what: "a router admits a client" });
   for (const statement of able) {
     await runAs(connect, "app", [statement]).catch((error) => assertEquals(messageOf(error), "", statement));

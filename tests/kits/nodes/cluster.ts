@@ -12,7 +12,7 @@ import type { Host } from "./network.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { IS_IN_LANE, RUN_PGRAFT } from "./program.ts";
 import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
-import { giveToNodes, userVariable } from "./user.ts";
+import { chownToNodeUser, userVariable } from "./user.ts";
 
 const configuredMessage = (nodeId: number): string => `(ID ${nodeId}) of`;
 
@@ -188,9 +188,9 @@ export async function startCluster(options: ClusterOptions = {}): Promise<NodeCl
     if (options.init) {
       await Deno.chmod(root, 0o755);
       for (const path of [secretIn(root), tokenIn(root)]) {
-        await giveToNodes(path);
+        await chownToNodeUser(path);
       }
-    } else await giveToNodes(root);
+    } else await chownToNodeUser(root);
     if (options.init) await initNodes(nodes, root, options);
     else nodes.push(...await createNodes(root, options));
     await cluster.ready(options.readyTimeoutMs);
@@ -498,7 +498,7 @@ function startNode(root: string, options: ClusterOptions, place: NodeLocation, f
       await until(async () => await client.isReady({ timeoutMs: PROBE_TIMEOUT_MS }) || null, {
         what: `node ${id} is ready`,
         timeoutMs,
-        vain: () => status() && new Error(`node ${id} ended with code ${status()?.code}`),
+        abortIf: () => status() && new Error(`node ${id} ended with code ${status()?.code}`),
       });
     },
     output: () => `${before}${current.output()}`,

@@ -22,7 +22,7 @@ export async function unreadyReason({ client }: ClusterNode): Promise<string> {
 }
 
 /** Waits until a node's output since its last start matches a pattern. */
-export async function untilWritten(node: ClusterNode, pattern: RegExp): Promise<void> {
+export async function untilLogged(node: ClusterNode, pattern: RegExp): Promise<void> {
   const what = `node ${node.id} writes ${pattern}`;
   await until(() => assertMatch(node.process().output(), pattern), { what });
 }

@@ -22,7 +22,7 @@ export interface UntilOptions {
    */
   readonly longestPauseMs?: number;
   /** Called before each poll. Returns an error to throw if the condition can no longer become true. */
-  readonly vain?: () => Error | null;
+  readonly abortIf?: () => Error | null;
 }
 
 /**
@@ -31,15 +31,15 @@ export interface UntilOptions {
  * @param look Returns the awaited value, or null to keep waiting. An exception counts as null.
  * @param options The description and the timeout.
  * @returns The first non-null result of `look`.
- * @throws {Error} On timeout, with the last error of `look`, or when `vain` returns an error.
+ * @throws {Error} On timeout, with the last error of `look`, or when `abortIf` returns an error.
  */
 export async function until<T>(look: () => T | null | Promise<T | null>, options: UntilOptions): Promise<T> {
-  const { what, timeoutMs = UNTIL_TIMEOUT_MS, vain = () => null } = options;
+  const { what, timeoutMs = UNTIL_TIMEOUT_MS, abortIf = () => null } = options;
   const { longestPauseMs = LONGEST_PAUSE_MS } = options;
   const deadlineMs = performance.now() + timeoutMs;
   let last: unknown = null;
   for (let pauseMs = FIRST_PAUSE_MS;; pauseMs *= 2) {
-    const stop = vain();
+    const stop = abortIf();
     if (stop !== null) throw stop;
     try {
       const found = await look();

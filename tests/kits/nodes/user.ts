@@ -7,7 +7,7 @@ import { runTool, tryTool } from "../programs.ts";
  *
  * @param path A file, or a directory to change recursively.
  */
-export async function giveToNodes(path: string): Promise<void> {
+export async function chownToNodeUser(path: string): Promise<void> {
   const account = nodeAccount();
   if (account) await runTool(["chown", "-hR", `${account.uid}:${account.gid}`, "--", path]);
 }

@@ -5,7 +5,7 @@ import { generateBackupKey } from "../../../server/backup/key_files.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../cli/cli_kit.ts";
 import { saveDocOutput } from "../doc_output.ts";
-import { giveToNodes, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../nodes/mod.ts";
+import { chownToNodeUser, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../nodes/mod.ts";
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import type { LedgerRow } from "./ledger.ts";
 import { ctlSocketOf, tryCtl } from "./live_ctl_kit.ts";
@@ -17,7 +17,7 @@ export const BACKUP_WAIT_MS = 240_000;
 const MAX_TRIES = 5;
 
 /** A directory that all nodes share. */
-export interface TestTarget extends AsyncDisposable {
+export interface TestRepository extends AsyncDisposable {
   /** Its parent, for other files of the test. */
   readonly root: string;
   readonly path: string;
@@ -29,12 +29,12 @@ export interface TestTarget extends AsyncDisposable {
   setBlocked(isBlocked: boolean): Promise<void>;
 }
 
-export async function makeTestTarget(): Promise<TestTarget> {
+export async function createTestRepository(): Promise<TestRepository> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
   const [path, key] = [join(root, "target"), join(root, "key")];
   await Deno.mkdir(path);
   await Deno.writeTextFile(key, generateBackupKey().secret, { mode: 0o600 });
-  await giveToNodes(root);
+  await chownToNodeUser(root);
   const setBlocked = (isBlocked: boolean): Promise<void> => Deno.chmod(path, isBlocked ? 0 : 0o700);
   // No scheduled job falls into a test but the first ones.
   const flags = {
@@ -101,7 +101,7 @@ export async function runBackupCtl(cluster: PgCluster, line: string): Promise<st
 
 /** Runs statements on the primary, and returns the first value. */
 export async function onPrimary(cluster: PgCluster, ...statements: string[]): Promise<string> {
-  using session = await until(async () => (await cluster.opened()).primary.connect(), {
+  using session = await until(async () => (await cluster.untilWritable()).primary.connect(), {
     what: "the primary lets a client in",
     timeoutMs: BACKUP_WAIT_MS,
   });
@@ -169,9 +169,9 @@ export async function withPreview<T>(
   const [, socketDir = "", port] = await until(() => /psql -h (\S+) -p (\d+) /.exec(process.output()), {
     what: "the preview is open",
     timeoutMs: BACKUP_WAIT_MS,
-    vain: () => process.status() && new Error(process.output()),
+    abortIf: () => process.status() && new Error(process.output()),
   });
-  using session = await connectPostgres({ place: { socket: join(socketDir, `.s.PGSQL.${port}`) } });
+  using session = await connectPostgres({ address: { socket: join(socketDir, `.s.PGSQL.${port}`) } });
   const result = await run(session, socketDir);
   process.signal("SIGINT");
   assertEquals((await process.ended).code, 0, process.output());

@@ -5,9 +5,9 @@ import { findBinaries } from "../../../pg/instance/mod.ts";
 import type { ClusterJson, ExplainJson, HistoryRecordJson } from "../../../server/status/schemas.ts";
 import { allocatePorts } from "../base/ports.ts";
 import {
+  chownToNodeUser,
   type ClusterNode,
   type ClusterOptions,
-  giveToNodes,
   type NodeCluster,
   okValue,
   startCluster,
@@ -108,13 +108,13 @@ export interface PgCluster extends AsyncDisposable {
   /** The changes of primary, newest first. */
   history(): Promise<HistoryRecordJson[]>;
   /** Waits until a primary is open, in an epoch after `since`. */
-  opened(since?: number, timeoutMs?: number): Promise<PrimaryEpoch>;
+  untilWritable(since?: number, timeoutMs?: number): Promise<PrimaryEpoch>;
   /** Returns all nodes with PostgreSQL except the primary. */
   standbys(): Promise<PgNode[]>;
   /** Waits until a primary is open, all standbys stream, and the only sync rule requires the default quorum. */
   settled(timeoutMs?: number): Promise<PrimaryEpoch>;
   /** Moves Raft's leadership to a node. */
-  lead(node: ClusterNode): Promise<void>;
+  transferLeadership(node: ClusterNode): Promise<void>;
   /** Starts another node with PostgreSQL, which joins the cluster, and adds it to `nodes`. */
   add(id: number): Promise<PgNode>;
   /** Removes a standby from the cluster and kills it. */
@@ -188,7 +188,7 @@ export async function startPgCluster(options: PgClusterOptions = {}): Promise<Pg
         await Deno.writeTextFile(join(root, "pgraft.conf"), editConfiguration(HAND_WRITTEN, options));
       } else {
         await Deno.writeTextFile(join(root, "password"), TEST_PASSWORD, { mode: 0o600 });
-        await giveToNodes(join(root, "password"));
+        await chownToNodeUser(join(root, "password"));
       }
       binDir = await prepareBinDir(root, options);
       await options.prepare?.(root);
@@ -298,7 +298,7 @@ function createPgCluster(
   const read = async <T>(path: string): Promise<T> => await (await leader()).client.read<T>(path, READ);
   const view = (): Promise<ClusterJson> => read("/v1/cluster");
 
-  async function opened(since = 0, timeoutMs = SETTLE_TIMEOUT_MS): Promise<PrimaryEpoch> {
+  async function untilWritable(since = 0, timeoutMs = SETTLE_TIMEOUT_MS): Promise<PrimaryEpoch> {
     return await until(async () => {
       const { primary, members } = await view();
       if (!primary || primary.epoch <= since) return null;
@@ -319,14 +319,14 @@ function createPgCluster(
     view,
     explain: () => read("/v1/explain"),
     history: async () => (await read<{ history: HistoryRecordJson[] }>("/v1/failover/history")).history,
-    opened,
+    untilWritable,
     standbys: async () => {
-      const { primary } = await opened();
+      const { primary } = await untilWritable();
       return nodes.filter((one) => one !== primary);
     },
     settled: (timeoutMs = SETTLE_TIMEOUT_MS) =>
       until(() => settledPrimary(cluster, nodes), { what: "all members stream", timeoutMs }),
-    lead: (to) => moveLeadership(cluster, to),
+    transferLeadership: (to) => moveLeadership(cluster, to),
     add: async (id) => {
       const node = await join(id);
       nodes.push(node);

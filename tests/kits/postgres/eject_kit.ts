@@ -35,8 +35,8 @@ export async function assertRefused(run: LocalCommand, line: string, why: RegExp
 }
 
 /** Returns the first value of a statement that the application's user runs, over TLS with its password. */
-export async function askAsClient({ port }: PgNode, sql: string): Promise<string> {
-  using session = await connectPostgres({ place: { host: "127.0.0.1", port, user: "app" } });
+export async function queryAsClient({ port }: PgNode, sql: string): Promise<string> {
+  using session = await connectPostgres({ address: { host: "127.0.0.1", port, user: "app" } });
   return (await session.query(sql)).rows[0]?.[0] ?? "";
 }
 
@@ -50,7 +50,7 @@ export async function ejectCrashedPrimary(cluster: PgCluster): Promise<void> {
   await Promise.all(cluster.cluster.nodes.map((node) => node.kill()));
   await Promise.all(cluster.nodes.map((node) => node.kill()));
   await ejectAndStart(run);
-  await askAsClient(primary, "insert into ledger values (1, 2)");
-  assertEquals(await askAsClient(primary, "select count(*) from ledger"), "2");
+  await queryAsClient(primary, "insert into ledger values (1, 2)");
+  assertEquals(await queryAsClient(primary, "select count(*) from ledger"), "2");
   await assertRefused(run, "serve", EJECT.alreadyEjected);
 }

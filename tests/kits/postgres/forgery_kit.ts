@@ -2,9 +2,9 @@ import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE, type BackupKey, readObject } from "../../../pg/backup/archive/mod.ts";
 import { parseBackupKeys } from "../../../server/backup/key_files.ts";
-import { giveToNodes, until } from "../nodes/mod.ts";
+import { chownToNodeUser, until } from "../nodes/mod.ts";
 import { openAsWriter } from "../server/backup/writer_kit.ts";
-import { listWalKeys, type TestTarget, untilRestorable } from "./backup_kit.ts";
+import { listWalKeys, type TestRepository, untilRestorable } from "./backup_kit.ts";
 import type { PgCluster } from "./cluster.ts";
 
 const ENDS_SEGMENT = /\/\w{16}-\w{10}0{6}-/;
@@ -24,7 +24,7 @@ export function untilKeys(cluster: PgCluster, count: number): Promise<BackupKey[
 /** Writes an object anew with a key and right checksums, until the result is disposed of. */
 export async function forgeObject(
   cluster: PgCluster,
-  target: TestTarget,
+  target: TestRepository,
   kind: ForgedKind,
   key: BackupKey,
 ): Promise<AsyncDisposable & { readonly name: string }> {
@@ -46,7 +46,7 @@ export async function forgeObject(
     name,
     kind === "manifest" ? new TextEncoder().encode(`${new TextDecoder().decode(content)} `) : content,
   );
-  await giveToNodes(path);
+  await chownToNodeUser(path);
   // A manifest's copy would be read in its place.
   const copy = kind === "manifest" ? await Deno.readFile(`${path}.copy`) : null;
   if (copy) await Deno.remove(`${path}.copy`);
@@ -54,7 +54,7 @@ export async function forgeObject(
     name,
     async [Symbol.asyncDispose](): Promise<void> {
       await Deno.writeFile(path, stored);
-      if (copy) await Deno.writeFile(`${path}.copy`, copy).then(() => giveToNodes(`${path}.copy`));
+      if (copy) await Deno.writeFile(`${path}.copy`, copy).then(() => chownToNodeUser(`${path}.copy`));
     },
   };
 }

@@ -168,10 +168,10 @@ export async function connectToWritable(
   hosts: readonly WireAddress[],
   timeoutMs = CONNECT_MS,
 ): Promise<WireConnection | null> {
-  for (const place of hosts) {
+  for (const address of hosts) {
     let connection: WireConnection | null = null;
     try {
-      connection = await connectPostgres({ place, timeoutMs });
+      connection = await connectPostgres({ address, timeoutMs });
       if (await takesWrites(connection)) return connection;
     } catch (error) {
       if (!(error instanceof WireError)) throw error;

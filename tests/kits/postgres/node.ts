@@ -104,15 +104,15 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
     },
     restart: () => agent.restart(),
     query: async (sql, timeoutMs) => {
-      using connection = await connectPostgres({ place: { host: HOST, port } });
+      using connection = await connectPostgres({ address: { host: HOST, port } });
       return await connection.query(sql, timeoutMs);
     },
     queryLocally: async (sql, timeoutMs) => {
       const socket = join(runDir, `.s.PGSQL.${port}`);
-      using connection = await connectPostgres({ place: { socket } });
+      using connection = await connectPostgres({ address: { socket } });
       return await connection.query(sql, timeoutMs);
     },
-    connect: (database = "postgres") => connectPostgres({ place: { host: HOST, port }, database }),
+    connect: (database = "postgres") => connectPostgres({ address: { host: HOST, port }, database }),
     stopped: async () => {
       const what = `the server of node ${agent.id} has ended`;
       await until(() => processes().length === 0 || null, { what });

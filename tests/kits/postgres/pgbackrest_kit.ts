@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { allocatePorts } from "../base/ports.ts";
-import { giveToNodes, runAsNodeUser, until } from "../nodes/mod.ts";
+import { chownToNodeUser, runAsNodeUser, until } from "../nodes/mod.ts";
 import { findProgram } from "../programs.ts";
 import { BACKUP_WAIT_MS } from "./backup_kit.ts";
 import { endAllIn } from "./cluster.ts";
@@ -37,7 +37,7 @@ start-fast=y
 expire-auto=n
 `,
   );
-  await giveToNodes(root);
+  await chownToNodeUser(root);
   const common = [`--config=${config}`, "--stanza=main"];
   const run = (...words: string[]): Promise<string> => runAsNodeUser("pgbackrest", ...common, ...words);
   return {
@@ -74,7 +74,7 @@ export async function withRecoveredCopy<T>(dataDir: string, run: (session: WireC
     runAsNodeUser(program, "-D", dataDir, "-t", `${BACKUP_WAIT_MS / 1000}`, ...words);
   try {
     await control("start", "-l", log, "-o", settings);
-    using session = await until(() => connectPostgres({ place: { host: "127.0.0.1", port } }), {
+    using session = await until(() => connectPostgres({ address: { host: "127.0.0.1", port } }), {
       what: "the copy lets a client in",
     });
     await until(

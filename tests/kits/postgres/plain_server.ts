@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { type Binaries, findBinaries, formatSettings } from "../../../pg/instance/mod.ts";
-import { giveToNodes, until } from "../nodes/mod.ts";
+import { chownToNodeUser, until } from "../nodes/mod.ts";
 import { findProgram, runTool } from "../programs.ts";
 import { endAllIn } from "./cluster.ts";
 import { connectPostgres, type WireConnection } from "./wire.ts";
@@ -33,7 +33,7 @@ export class PlainServer implements AsyncDisposable {
   protected async initdb(...flags: string[]): Promise<void> {
     await Deno.chmod(this.root, 0o755);
     await Deno.mkdir(this.#home);
-    await giveToNodes(this.#home);
+    await chownToNodeUser(this.#home);
     await this.#runAsOwner("initdb", "--username=postgres", "--auth=trust", "--no-sync", ...flags);
   }
 
@@ -56,7 +56,7 @@ export class PlainServer implements AsyncDisposable {
 
   /** Connects to the socket of {@linkcode PlainServer.startOnSocket}. */
   connect(user: string): Promise<WireConnection> {
-    return connectPostgres({ place: { socket: join(this.#home, ".s.PGSQL.5432") }, user });
+    return connectPostgres({ address: { socket: join(this.#home, ".s.PGSQL.5432") }, user });
   }
 
   restart(mode: "fast" | "immediate" = "fast"): Promise<void> {

@@ -28,8 +28,8 @@ export async function untilRouter(node: PgNode, what: string, holds: (view: Rout
 }
 
 /** Returns the port of the server that a new session is routed to, and whether that server is a standby. */
-export async function routedTo(place: WireAddress): Promise<{ port: number; isStandby: boolean }> {
-  using connection = await connectPostgres({ place, timeoutMs: 15_000 });
+export async function routedTo(address: WireAddress): Promise<{ port: number; isStandby: boolean }> {
+  using connection = await connectPostgres({ address, timeoutMs: 15_000 });
   const { rows } = await connection.query("select inet_server_port(), pg_is_in_recovery()");
   const [port, isStandby] = rows[0] ?? [];
   return { port: Number(port), isStandby: isStandby === "t" };
@@ -52,7 +52,7 @@ export interface RoutingProbes extends AsyncDisposable {
   /** Returns the number of failed probes. Every failover causes some. */
   broken(): number;
   /** Waits until `count` probes started after this call have succeeded. */
-  untilLed(count: number): Promise<void>;
+  untilRouted(count: number): Promise<void>;
 }
 
 /** Starts `size` probing clients, spread over the given routers. */
@@ -60,11 +60,11 @@ export function startRoutingProbes(places: readonly WireAddress[], size: number)
   const sightings: RoutingSample[] = [];
   const stopping = new AbortController();
   let broken = 0;
-  const run = async (place: WireAddress): Promise<void> => {
+  const run = async (address: WireAddress): Promise<void> => {
     while (!stopping.signal.aborted) {
       const beganMs = performance.now();
       try {
-        const { port, isStandby } = await routedTo(place);
+        const { port, isStandby } = await routedTo(address);
         const tookMs = performance.now() - beganMs;
         sightings.push({ port, isStandby, beganMs, tookMs });
       } catch (error) {
@@ -77,14 +77,14 @@ export function startRoutingProbes(places: readonly WireAddress[], size: number)
     }
   };
   const running = Array.from({ length: size }, (_, at) => {
-    const place = places[at % places.length];
-    if (!place) throw new Error("There is no place");
-    return run(place);
+    const address = places[at % places.length];
+    if (!address) throw new Error("There is no place");
+    return run(address);
   });
   return {
     sightings: () => sightings,
     broken: () => broken,
-    untilLed: async (count) => {
+    untilRouted: async (count) => {
       const sinceMs = performance.now();
       const led = (): number => sightings.filter(({ beganMs }) => beganMs > sinceMs).length;
       await until(() => led() >= count || null, { what: `${count} clients are led`, timeoutMs: 60_000 });

@@ -45,18 +45,18 @@ export async function underLoad(
   await ledger.untilAcknowledged(ROWS);
   await run({ cluster, ledger, before: await cluster.settled() });
   await ledger.untilAcknowledged(ROWS);
-  assertSound(await checkLedger(cluster, ledger));
+  assertLedgerIntact(await checkLedger(cluster, ledger));
 }
 
 /** Asserts that the ledger check found no problem and that exactly one server accepts writes. */
-export function assertSound({ primaries, ...faults }: LedgerVerdict): void {
+export function assertLedgerIntact({ primaries, ...faults }: LedgerVerdict): void {
   assertEquals(faults, { lost: [], twice: [], strange: [], differing: [] });
   assertEquals(primaries.length, 1);
 }
 
 /** Waits until the primary of a later epoch is open and acknowledges rows. */
 export async function untilFailedOver({ cluster, ledger, before }: FaultUnderLoad): Promise<PrimaryEpoch> {
-  const next = await cluster.opened(before.epoch);
+  const next = await cluster.untilWritable(before.epoch);
   await ledger.untilAcknowledged(ROWS);
   return next;
 }

@@ -36,7 +36,7 @@ export async function trySql(node: PgNode, sql: string, { role, before, database
   const key = `${node.id} ${database}`;
   const connection = keptSessions?.get(key) ??
     await connectPostgres({
-      place: { host: "127.0.0.1", port: node.port },
+      address: { host: "127.0.0.1", port: node.port },
       ...database === undefined ? {} : { database },
     });
   keptSessions?.set(key, connection);

@@ -106,7 +106,7 @@ async function readRows(node: PgNode): Promise<string[]> {
 /** Stops the writers, and asserts that the subscriber has exactly the primary's rows. */
 export async function assertSameRows({ cluster, ledger, subscriber }: Subscribed): Promise<void> {
   await ledger.stop();
-  const { primary } = await cluster.opened();
+  const { primary } = await cluster.untilWritable();
   await primary.query(`insert into ${LEDGER_TABLE} values (-1, 0)`, CHANGE_TIMEOUT_MS);
   await untilTrue(subscriber, `select count(*) > 0 from ${LEDGER_TABLE} where writer = -1`);
   const published = new Set(await readRows(primary));

@@ -79,7 +79,7 @@ export async function sumsOf(node: PgNode): Promise<string> {
 }
 
 /** Checks that every member runs these programs, and has these sums and sound tables and indexes. */
-export async function assertWhole(cluster: PgCluster, major: number, sums: string): Promise<void> {
+export async function assertVersionAndChecksums(cluster: PgCluster, major: number, sums: string): Promise<void> {
   await cluster.settled(UPGRADE_WAIT_MS);
   for (const node of cluster.nodes) {
     assertEquals(await sumsOf(node), sums);

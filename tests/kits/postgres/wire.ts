@@ -28,7 +28,7 @@ export type WireAddress =
 /** Options for {@linkcode connectPostgres}. */
 export interface WireConnectOptions {
   /** The server's address. */
-  readonly place: WireAddress;
+  readonly address: WireAddress;
   /**
    * The user name.
    *
@@ -115,8 +115,8 @@ export function trustAuthority(certificate: string): void {
  * @throws {WireError} When the login fails or times out.
  */
 export async function connectPostgres(options: WireConnectOptions): Promise<WireConnection> {
-  const { place, database = "postgres" } = options;
-  const login = "socket" in place ? null : place;
+  const { address, database = "postgres" } = options;
+  const login = "socket" in address ? null : address;
   const user = options.user ?? login?.user ?? "postgres";
   const timeoutMs = options.timeoutMs ?? DEFAULT_CONNECT_MS;
   const line = new Line();
@@ -125,7 +125,7 @@ export async function connectPostgres(options: WireConnectOptions): Promise<Wire
   const scram = createScramClient(login?.password ?? TEST_PASSWORD);
   try {
     await line.within(timeoutMs, "connect", async () => {
-      await line.open(place);
+      await line.open(address);
       await line.send(startup(user, options.isReplication ? `${database}\0replication\0database` : database));
       for (let type = ""; type !== "Z";) {
         const told = await line.next();
@@ -159,20 +159,20 @@ export async function connectPostgres(options: WireConnectOptions): Promise<Wire
 /**
  * Sends a cancel request as libpq does, and waits until the server closes the connection.
  *
- * @param place The server.
+ * @param address The server.
  * @param cancelKey The key of the connection that runs the statement.
  */
-export async function requestCancel(place: WireAddress, cancelKey: Uint8Array): Promise<void> {
-  using conn = await dial(place);
+export async function requestCancel(address: WireAddress, cancelKey: Uint8Array): Promise<void> {
+  using conn = await dial(address);
   await conn.write(requestPacket(CANCEL_REQUEST, rawTextOf(cancelKey)));
   await conn.read(new Uint8Array(1));
 }
 
-async function dial(place: WireAddress, signal: AbortSignal = new AbortController().signal): Promise<Deno.Conn> {
-  if ("socket" in place) {
-    return await Deno.connect({ transport: "unix", path: place.socket });
+async function dial(address: WireAddress, signal: AbortSignal = new AbortController().signal): Promise<Deno.Conn> {
+  if ("socket" in address) {
+    return await Deno.connect({ transport: "unix", path: address.socket });
   }
-  const conn = await connectTo(place, signal);
+  const conn = await connectTo(address, signal);
   conn.setNoDelay(true);
   return conn;
 }
@@ -186,17 +186,17 @@ class Line {
   #conn: Deno.Conn | null = null;
 
   /** Connects, and changes to TLS if the server offers it, as libpq does by default. */
-  async open(place: WireAddress): Promise<void> {
-    const plain = await dial(place, this.#closing.signal);
+  async open(address: WireAddress): Promise<void> {
+    const plain = await dial(address, this.#closing.signal);
     this.#use(plain);
-    if ("socket" in place || authorities.size === 0) return;
+    if ("socket" in address || authorities.size === 0) return;
     await plain.write(encodeSslRequest());
     const answer = new Uint8Array(1);
     if (await plain.read(answer) === null) throw new WireError("lost", "The server hung up");
     if (answer[0] !== SSL_ACCEPTED) return;
     // The plain connection is used up, and must not be closed any more.
     this.#conn = null;
-    this.#use(await Deno.startTls(plain as Deno.TcpConn, { hostname: place.host, caCerts: [...authorities] }));
+    this.#use(await Deno.startTls(plain as Deno.TcpConn, { hostname: address.host, caCerts: [...authorities] }));
   }
 
   #use(conn: Deno.Conn): void {

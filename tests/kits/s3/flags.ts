@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { giveToNodes } from "../nodes/mod.ts";
+import { chownToNodeUser } from "../nodes/mod.ts";
 import type { S3Server } from "./server.ts";
 
 /** Writes a credentials file that belongs to the nodes' user, and returns its path. */
@@ -7,7 +7,7 @@ export async function writeS3Credentials(s3: S3Server, directory: string): Promi
   const path = join(directory, "credentials");
   const keys = `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`;
   await Deno.writeTextFile(path, keys, { mode: 0o600 });
-  await giveToNodes(path);
+  await chownToNodeUser(path);
   return path;
 }
 

@@ -26,7 +26,7 @@ function sidesOf(cluster: ScenarioCluster): { own: SimPgNode[]; other: SimPgNode
   return { own, other };
 }
 
-async function untilWritten(cluster: ScenarioCluster): Promise<void> {
+async function untilLogged(cluster: ScenarioCluster): Promise<void> {
   // Confirmations from before a fault may still be under way.
   await cluster.wait(100);
   const before = cluster.acknowledged();
@@ -60,7 +60,7 @@ async function upgrade(cluster: ScenarioCluster, keepsOld: boolean): Promise<voi
   await heal(cluster);
   beginSimUpgrade(cluster.sim, { keepsOld });
   await cluster.until("the new version opens", () => committedState(cluster.sim).upgrade?.stage === "open");
-  await untilWritten(cluster);
+  await untilLogged(cluster);
 }
 
 export const FAILURE_DOMAINS_SCENARIOS: readonly SimScenario[] = [
@@ -70,7 +70,7 @@ export const FAILURE_DOMAINS_SCENARIOS: readonly SimScenario[] = [
     play: async (cluster) => {
       for (const side of ["own", "other"] as const) {
         cluster.isolate(...sidesOf(cluster)[side]);
-        await untilWritten(cluster);
+        await untilLogged(cluster);
         cluster.expect(isInOneZone(committedState(cluster.sim)), "Commits in one zone are not shown");
         await heal(cluster);
       }
@@ -97,7 +97,7 @@ export const FAILURE_DOMAINS_SCENARIOS: readonly SimScenario[] = [
       const { own, other } = sidesOf(cluster);
       if (seed % 2) cluster.isolate(...other);
       cluster.kill(cluster.primary());
-      await untilWritten(cluster);
+      await untilLogged(cluster);
       cluster.expect(own.includes(cluster.primary()), "The primary has left its site");
     },
   },
@@ -112,7 +112,7 @@ export const FAILURE_DOMAINS_SCENARIOS: readonly SimScenario[] = [
         await cluster.wait(randomBetween(cluster.sim.world, 0, 200));
       }
       cluster.isolate(...other);
-      if (step !== "open") await untilWritten(cluster);
+      if (step !== "open") await untilLogged(cluster);
       for (let flaps = 0; flaps < 4; flaps++) {
         await cluster.wait(randomBetween(cluster.sim.world, 10, 1500));
         if (flaps % 2) cluster.isolate(...other);
@@ -142,7 +142,7 @@ export const FAILURE_DOMAINS_SCENARIOS: readonly SimScenario[] = [
       await heal(cluster);
       const [, ...standbys] = await switchUntil(cluster, step);
       cluster.isolate(...standbys);
-      await untilWritten(cluster);
+      await untilLogged(cluster);
       await heal(cluster);
     },
   })),
@@ -154,7 +154,7 @@ export const FAILURE_DOMAINS_SCENARIOS: readonly SimScenario[] = [
       const { own, other: replicas } = sidesOf(cluster);
       if (seed % 2) cluster.isolate(...replicas);
       cluster.kill(own[seed % own.length] ?? cluster.primary());
-      await untilWritten(cluster);
+      await untilLogged(cluster);
       cluster.expect(own.includes(cluster.primary()), "A read replica is the primary");
     },
   },
@@ -172,7 +172,7 @@ export const FAILURE_DOMAINS_SCENARIOS: readonly SimScenario[] = [
       cluster.expect(cluster.acknowledged() === before, "A read replica has confirmed a commit");
       cluster.kill(primary);
       cluster.healLinks();
-      await untilWritten(cluster);
+      await untilLogged(cluster);
       cluster.expect(own.includes(cluster.primary()), "A read replica is the primary");
     },
   },

@@ -21,7 +21,7 @@ function isRunningAsPrimary({ proc }: SimPgNode): boolean {
   return proc?.mode === "primary";
 }
 
-async function untilWritten(cluster: ScenarioCluster, ms: number): Promise<void> {
+async function untilLogged(cluster: ScenarioCluster, ms: number): Promise<void> {
   await cluster.wait(100);
   const before = cluster.acknowledged();
   await cluster.until("writes go on", () => cluster.acknowledged() > before, ms);
@@ -55,7 +55,7 @@ async function damageAboveFlushed(cluster: ScenarioCluster, behind: SimPgNode | 
   await cluster.until("a flushed position", () => committedState(cluster.sim).flushed !== before);
   if (behind) cluster.kill(behind);
   const count = old.disk.wal.records.length;
-  await untilWritten(cluster, 1000);
+  await untilLogged(cluster, 1000);
   await cluster.wait(400);
   for (const node of cluster.sim.nodes.values()) cluster.kill(node);
   damageWal(old, count);
@@ -85,7 +85,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       }
       await cluster.wait(1500);
       cluster.kill(cluster.primary());
-      await untilWritten(cluster, 5000);
+      await untilLogged(cluster, 5000);
       cluster.expect(epochs(cluster) === 2, "The takeover needed a second attempt");
     },
   },
@@ -102,7 +102,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       lockCatalog(cluster.sim, old, 30_000);
       await cluster.until("the source admits no login", () => isCatalogLocked(a));
       cluster.kill(old);
-      await untilWritten(cluster, 10_000);
+      await untilLogged(cluster, 10_000);
     },
   },
   ...[ONE, THREE].flatMap((shape): SimScenario[] => [{
@@ -113,7 +113,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       await cluster.wait(200);
       for (const node of cluster.sim.nodes.values()) cluster.kill(node);
       for (const node of cluster.sim.nodes.values()) cluster.revive(node);
-      await untilWritten(cluster, 8000);
+      await untilLogged(cluster, 8000);
     },
   }, {
     name: `R19: with ${shape.data} database nodes, a promotion fails on the limits that hot standby requires`,
@@ -121,7 +121,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
     play: async (cluster) => {
       cluster.sim.statesUntilMs.set("prepared locks", Infinity);
       killServer(cluster.sim, cluster.primary());
-      await untilWritten(cluster, 5000);
+      await untilLogged(cluster, 5000);
       cluster.expect(epochs(cluster) === 2, "The takeover needed a second attempt");
     },
   }, {
@@ -154,7 +154,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
     play: async (cluster) => {
       await untilLocked(cluster);
       for (const node of cluster.standbys()) cluster.kill(node);
-      await untilWritten(cluster, 5000);
+      await untilLogged(cluster, 5000);
     },
   },
   {
@@ -167,7 +167,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       for (const node of [old, a, b]) cluster.revive(node);
       // Its seal is late, because it has much WAL to read.
       b.readingWalUntilMs = cluster.sim.world.nowMs + 3000;
-      await untilWritten(cluster, 20_000);
+      await untilLogged(cluster, 20_000);
     },
   },
   {
@@ -178,7 +178,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       const old = await damageAboveFlushed(cluster, a);
       for (const node of [old, a, b]) cluster.revive(node);
       if (b.agent) b.agent.lagUntilMs = cluster.sim.world.nowMs + 4000;
-      await untilWritten(cluster, 20_000);
+      await untilLogged(cluster, 20_000);
     },
   },
   {
@@ -194,7 +194,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       cluster.revive(a);
       await cluster.wait(8000);
       cluster.revive(b);
-      await untilWritten(cluster, 10_000);
+      await untilLogged(cluster, 10_000);
     },
   },
   {
@@ -216,7 +216,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       await cluster.wait(5000);
       cluster.expect(b.disk.wal.records.length < records.length, "It has its WAL again");
       cluster.revive(old);
-      await untilWritten(cluster, 10_000);
+      await untilLogged(cluster, 10_000);
     },
   },
   {
@@ -233,7 +233,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       old.disk.isDamaged = false;
       cluster.revive(old);
       cluster.revive(a);
-      await untilWritten(cluster, 10_000);
+      await untilLogged(cluster, 10_000);
       cluster.revive(b);
       await cluster.wait(8000);
       cluster.expect(
@@ -250,7 +250,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       stopSimAgent(sim, primary, "stop", () => isStopped = true);
       await cluster.until("the primary's node has stopped", () => isStopped, 10_000);
       cluster.revive(primary);
-      await untilWritten(cluster, 10_000);
+      await untilLogged(cluster, 10_000);
       loseDirectory(sim, b);
     },
   },
@@ -263,7 +263,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       await cluster.wait(15_000);
       const { phase } = committedState(cluster.sim);
       cluster.expect(phase.kind === "open" && cluster.primary() !== old, `Nobody took over: ${phase.kind}`);
-      await untilWritten(cluster, 15_000);
+      await untilLogged(cluster, 15_000);
     },
   },
   {
@@ -284,7 +284,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       await cluster.until("the pause", () => committedState(cluster.sim).paused);
       old.slowStartMs = 1000;
       killServer(cluster.sim, old);
-      await untilWritten(cluster, 5000);
+      await untilLogged(cluster, 5000);
       cluster.expect(cluster.primary() === old, "Another node took over during the pause");
     },
   },
@@ -309,7 +309,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       blockReplay(...both(cluster));
       await cluster.wait(1000);
       cluster.kill(cluster.primary());
-      await untilWritten(cluster, 3000);
+      await untilLogged(cluster, 3000);
     },
   },
   {
@@ -330,7 +330,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
     shape: { ...THREE, failoverTimeoutMs: 5000 },
     play: async (cluster) => {
       cluster.primary().portCutUntilMs = Infinity;
-      await untilWritten(cluster, 8000);
+      await untilLogged(cluster, 8000);
     },
   },
   {
@@ -358,7 +358,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       const { incarnation } = a.saved;
       cluster.crashAgent(a);
       await beginRestart(cluster, old);
-      await untilWritten(cluster, 3000);
+      await untilLogged(cluster, 3000);
       cluster.expect(
         cluster.primary() === old && cluster.sim.counts.has("starts without recovery"),
         "Recovery has emptied its unlogged relations",
@@ -377,7 +377,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       await beginRestart(cluster, old);
       await cluster.until("it starts", () => old.proc?.mode === "primary");
       killServer(cluster.sim, old);
-      await untilWritten(cluster, 5000);
+      await untilLogged(cluster, 5000);
     },
   },
   {
@@ -398,7 +398,7 @@ export const SERVER_FAULTS_SCENARIOS: readonly SimScenario[] = [
       cluster.expect(cluster.openEpoch() === 0, "The new primary has opened without a standby");
 
       setStandbysBlocked(sim, false);
-      await untilWritten(cluster, 15_000);
+      await untilLogged(cluster, 15_000);
     },
   },
 ];

@@ -23,7 +23,7 @@ function untilStage(cluster: ScenarioCluster, ...stages: UpgradeStage[]): Promis
   );
 }
 
-async function untilWritten(cluster: ScenarioCluster): Promise<void> {
+async function untilLogged(cluster: ScenarioCluster): Promise<void> {
   const before = cluster.acknowledged();
   await cluster.until("commits go on", () => cluster.acknowledged() > before + 5, 30_000);
 }
@@ -36,7 +36,7 @@ function expectMajor(cluster: ScenarioCluster, major: number): void {
 async function upgradeKeeping(cluster: ScenarioCluster): Promise<SimPgNode> {
   beginSimUpgrade(cluster.sim, { keepsOld: true });
   await untilStage(cluster, "open");
-  await untilWritten(cluster);
+  await untilLogged(cluster);
   const kept = cluster.node(upgradeOf(cluster)?.kept?.id ?? 0);
   cluster.expect(kept.disk.major === FIRST_MAJOR, "The way back has the new version");
   return kept;
@@ -79,7 +79,7 @@ const DEATHS = MOMENTS.map(([moment, isThere]): SimScenario => ({
     else cluster.crashAgent(victim);
     const diedAtMs = sim.world.nowMs;
     await untilStage(cluster, "failed", "open");
-    await untilWritten(cluster);
+    await untilLogged(cluster);
     cluster.expect(sim.world.nowMs - diedAtMs < RECOVERY_MS, `Writes stopped for ${sim.world.nowMs - diedAtMs} ms`);
     if (isCommitted) expectMajor(cluster, FIRST_MAJOR + 1);
   },
@@ -103,7 +103,7 @@ export const UPGRADE_SCENARIOS: readonly SimScenario[] = [
       }
       cluster.expect(sim.counts.get("clones") === clones, "A standby was cloned");
       cluster.kill(cluster.primary());
-      await untilWritten(cluster);
+      await untilLogged(cluster);
     },
   },
   {
@@ -113,7 +113,7 @@ export const UPGRADE_SCENARIOS: readonly SimScenario[] = [
       const { sim } = cluster;
       const late = present(cluster.standbys()[0], "a standby");
       late.diskFullUntilMs = sim.world.nowMs + 60_000;
-      await untilWritten(cluster);
+      await untilLogged(cluster);
       beginSimUpgrade(sim);
       await untilStage(cluster, "open");
       cluster.expect(upgradeOf(cluster)?.leftOut.includes(late.id) === true, "It was not left out");
@@ -138,7 +138,7 @@ export const UPGRADE_SCENARIOS: readonly SimScenario[] = [
       await cluster.wait(seed * 10);
       endSimUpgrade(sim, "fail");
       await untilStage(cluster, "failed");
-      await untilWritten(cluster);
+      await untilLogged(cluster);
       await cluster.until("all stream", () => isFullyReplicated(sim));
       beginSimUpgrade(sim);
       await untilStage(cluster, "open");
@@ -165,7 +165,7 @@ export const UPGRADE_SCENARIOS: readonly SimScenario[] = [
       await untilStage(cluster, "rolled_back");
       cluster.kill(primary);
       await cluster.until("the old version opens", () => cluster.openEpoch() > 0);
-      await untilWritten(cluster);
+      await untilLogged(cluster);
       expectMajor(cluster, FIRST_MAJOR);
     },
   },
@@ -176,7 +176,7 @@ export const UPGRADE_SCENARIOS: readonly SimScenario[] = [
       const { sim } = cluster;
       const late = present(cluster.standbys()[0], "a standby");
       late.diskFullUntilMs = sim.world.nowMs + 60_000;
-      await untilWritten(cluster);
+      await untilLogged(cluster);
       beginSimUpgrade(sim, { keepsOld: true });
       await cluster.until("it is left out", () => upgradeOf(cluster)?.leftOut.includes(late.id) === true);
       cluster.kill(late);

@@ -6,8 +6,8 @@
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
-import { LAPTOP, openPageOf } from "../../kits/browser/page_kit.ts";
-import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { LAPTOP, openWebUi } from "../../kits/browser/page_kit.ts";
+import { createTestRepository } from "../../kits/postgres/backup_kit.ts";
 import { connectPostgres, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { WEB_UI } from "../../wording/patterns/web_ui.ts";
@@ -28,18 +28,18 @@ async function takeScreenshots(cluster: PgCluster): Promise<void> {
   await using stack = new AsyncDisposableStack();
   stack.use(startLedger({ hosts: cluster.routers(), ...LOAD }));
   for (const { router } of cluster.nodes) {
-    stack.use(await connectPostgres({ place: { host: "127.0.0.1", port: router.readOnly, user: "app" } }));
+    stack.use(await connectPostgres({ address: { host: "127.0.0.1", port: router.readOnly, user: "app" } }));
   }
   const browser = stack.use(await startBrowser());
   const { primary, epoch } = await cluster.settled();
-  const overview = await openPageOf(browser, primary);
+  const overview = await openWebUi(browser, primary);
   await delay(LOAD_MS);
   await save(overview, "web-ui-healthy.png");
 
   await primary.kill();
-  await cluster.opened(epoch);
+  await cluster.untilWritable(epoch);
   primary.restart();
-  const tab = await openPageOf(browser, (await cluster.settled()).primary);
+  const tab = await openWebUi(browser, (await cluster.settled()).primary);
   await tab.setScreen({ ...LAPTOP, scheme: "dark" });
   await tab.click(".change a", WEB_UI.replayLink);
   await tab.untilText(".steps", WEB_UI.failoverSteps);
@@ -47,5 +47,5 @@ async function takeScreenshots(cluster: PgCluster): Promise<void> {
   await save(tab, "web-ui-replay.png");
 }
 
-await using repository = await makeTestTarget();
+await using repository = await createTestRepository();
 await withPgCluster({ flags: { "backup-repository": repository.path } }, takeScreenshots);

@@ -33,7 +33,7 @@ export const SAMPLE_BACKUP_POLICY: BackupPolicy = {
 };
 
 /** A member's report of a usable target. */
-export function usableTarget(marker = "m", policy: Partial<BackupPolicy> = {}): RepositoryReport {
+export function usableRepositoryReport(marker = "m", policy: Partial<BackupPolicy> = {}): RepositoryReport {
   return { kind: "usable", target: "/t", marker, encrypts: false, policy: { ...SAMPLE_BACKUP_POLICY, ...policy } };
 }
 

@@ -86,7 +86,7 @@ export interface InstanceKit {
 }
 
 /** Waits for a condition. The timeout error includes `what`. */
-export async function untilInstance(what: string, look: () => Promise<boolean> | boolean): Promise<void> {
+export async function waitUntil(what: string, look: () => Promise<boolean> | boolean): Promise<void> {
   const seen = await pollUntil(async () => await look() ? true : null, {
     clock: systemClock(),
     timeoutMs: LIMIT_MS,
@@ -106,7 +106,7 @@ export function following(of: TestInstance, name: string): ServerFileSettings {
 /** Kills all processes under `root` and removes the directory. */
 async function clear(root: string): Promise<void> {
   const names = (await Array.fromAsync(Deno.readDir(root))).map(({ name }) => join(root, name));
-  await untilInstance(`nobody is left in ${root}`, () => {
+  await waitUntil(`nobody is left in ${root}`, () => {
     const left = names.flatMap(pidsIn);
     noteSharedMemory(left);
     for (const pid of left) Deno.kill(pid, "SIGKILL");
@@ -184,7 +184,7 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): InstanceK
       await made.instance.rejoin.clone(firstCloneFrom(of));
       await made.instance.files.render(following(of, name));
       await made.instance.start();
-      await untilInstance(`${name} streams`, () => isStreaming(made));
+      await waitUntil(`${name} streams`, () => isStreaming(made));
       return made;
     },
     defer: (run) => undo.push(run),
@@ -293,7 +293,7 @@ async function runFileAsUser(): Promise<string> {
 }
 
 /** Runs a test with an instance kit in a new directory below `parent`, and cleans up even after a failure. */
-export async function withKit(test: (kit: InstanceKit) => Promise<void>, parent = tmpdir()): Promise<void> {
+export async function withInstances(test: (kit: InstanceKit) => Promise<void>, parent = tmpdir()): Promise<void> {
   if (Deno.uid() === 0) {
     const failure = await (asUser.outcome ??= runFileAsUser());
     if (failure !== "") throw new Error(failure);

@@ -51,7 +51,7 @@ export function authenticatorOf(secret: Uint8Array): Authenticator {
 }
 
 /** Returns the headers with which a fake peer accepts a stream request. */
-export function proveStream(
+export function signStreamResponse(
   request: Request,
   bootId: string,
   secret: Uint8Array = TEST_SECRET,

@@ -3,7 +3,7 @@ import { present } from "../../../../base/mod.ts";
 import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { STATUS_RESPONSE } from "../../../../server/platform/http/schemas.ts";
 import { okValue, until } from "../../../kits/nodes/mod.ts";
-import { makeTestTarget, untilBackups, untilRestorable } from "../../../kits/postgres/backup_kit.ts";
+import { createTestRepository, untilBackups, untilRestorable } from "../../../kits/postgres/backup_kit.ts";
 import { untilResponse } from "../../../kits/postgres/foreign_api_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../../kits/postgres/mod.ts";
 import { withJoinNode } from "../../../kits/server/api/join_kit.ts";
@@ -154,7 +154,7 @@ export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> 
   for (const [method, template, given] of REQUESTS) {
     // The cluster does not count as settled while it has node 4, or a stopped node.
     const { primary } = /^\/v1\/nodes\/(4|INDEX|STANDBY\/demote)/.test(template)
-      ? await cluster.opened()
+      ? await cluster.untilWritable()
       : await cluster.settled();
     if (template.endsWith("/promote")) await connectNewMember(cluster);
     const standby = present((await cluster.standbys())[0], "a standby");
@@ -221,7 +221,7 @@ async function recordWebhook(node: PgNode): Promise<ApiExample[]> {
 
 /** These routes need a backup target. */
 async function recordBackups(): Promise<ApiExample[]> {
-  await using target = await makeTestTarget();
+  await using target = await createTestRepository();
   return await withPgCluster({ size: 1, flags: target.flags }, async (cluster) => {
     const node = cluster.node(1);
     await untilBackups(cluster, "a backup is tested", ({ archive }) => archive?.tested_at_ms);

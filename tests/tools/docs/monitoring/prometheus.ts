@@ -44,7 +44,7 @@ export async function startPrometheus(
       `--web.listen-address=${address}`,
     ],
   });
-  const vain = (): Error | null => process.status() && new Error(process.output());
+  const abortIf = (): Error | null => process.status() && new Error(process.output());
 
   async function get<T>(path: string): Promise<T> {
     const response = await fetch(`http://${address}/api/v1/${path}`);
@@ -57,7 +57,7 @@ export async function startPrometheus(
       until(async () => {
         const { result } = await get<{ result: QueriedSeries[] }>(`query?${new URLSearchParams({ query })}`);
         return result.length > 0 ? result : null;
-      }, { what: `Prometheus shows ${query}`, timeoutMs, vain }),
+      }, { what: `Prometheus shows ${query}`, timeoutMs, abortIf }),
     healthyRules: () =>
       until(async () => {
         const { groups } = await get<{ groups: { rules: { name: string; health: string }[] }[] }>("rules");
@@ -65,7 +65,7 @@ export async function startPrometheus(
         const bad = rules.find(({ health }) => health !== "ok");
         if (bad) throw new Error(JSON.stringify(bad));
         return rules.map(({ name }) => name);
-      }, { what: "all rules are evaluated", vain }),
+      }, { what: "all rules are evaluated", abortIf }),
     [Symbol.asyncDispose]: () => process[Symbol.asyncDispose](),
   };
 }

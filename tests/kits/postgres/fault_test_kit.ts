@@ -37,7 +37,7 @@ export async function writeWal(primary: PgNode, megabytes: number): Promise<void
 }
 
 /** Freezes the process with a title as soon as it is there, and returns its PID. */
-export async function freezeTitled(node: PgNode, title: RegExp): Promise<number> {
+export async function freezeProcessByTitle(node: PgNode, title: RegExp): Promise<number> {
   const pid = await until(() => node.processes().find((pid) => title.test(commandLineOf(pid))) ?? null, {
     what: `node ${node.id} has a process ${title}`,
     longestPauseMs: 1,
@@ -54,7 +54,7 @@ export function untilFinding(cluster: PgCluster, code: RegExp): Promise<string> 
 }
 
 /** Waits until a member reports a trouble, and returns it. */
-export function untilTrouble(cluster: PgCluster, { id }: PgNode, pattern: RegExp): Promise<string> {
+export function untilStatusMessage(cluster: PgCluster, { id }: PgNode, pattern: RegExp): Promise<string> {
   return until(async () => {
     const trouble = (await cluster.view()).members.find((one) => one.id === id)?.status_message ?? "";
     return pattern.test(trouble) ? trouble : null;
@@ -68,7 +68,7 @@ export async function bothStandbys(cluster: PgCluster): Promise<[PgNode, PgNode]
 }
 
 /** Waits for writes, and prints how long there were none since a fault. The figure decides nothing. */
-export async function reportGap(ledger: Ledger, sinceMs: number, what: string): Promise<void> {
+export async function reportDowntime(ledger: Ledger, sinceMs: number, what: string): Promise<void> {
   await ledger.untilAcknowledged(3);
   const ends = ledger.rows().filter(({ outcome, endMs }) => outcome === "acknowledged" && endMs > sinceMs).map((
     { endMs },
