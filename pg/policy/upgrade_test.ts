@@ -1,3 +1,9 @@
+// Tests the decisions of the leader and the agents during an upgrade from PostgreSQL 15 (system ID 7000) to 18 (8000).
+// Node 1 is the primary, and node 3 keeps the old version for a rollback. `linkedState(...ids)` is the stage in which
+// these nodes have built their new data directories.
+//
+// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals, assertThrows } from "@std/assert";
 import { applyAccepted } from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
@@ -27,11 +33,11 @@ import { planUpgrade, planUpgradeWork } from "./local/plan_upgrade.ts";
 import type { UpgradeView } from "./local/view.ts";
 import { decideUpgrade } from "./upgrade.ts";
 
-const NOTHING: UpgradeView = { major: 15, isStaged: false, linked: null, hasFormer: false };
-const LINKED: UpgradeView = { ...NOTHING, isStaged: true, linked: "8000" };
+const NOT_STAGED: UpgradeView = { major: 15, isStaged: false, linked: null, hasFormer: false };
+const LINKED: UpgradeView = { ...NOT_STAGED, isStaged: true, linked: "8000" };
 
-Deno.test("the leader commits with enough standbys, and otherwise waits or gives up (R44)", () => {
-  const table: [string, ClusterState, gone: number[], afterMs: number, string | undefined][] = [
+Deno.test("the leader commits an upgrade with enough standbys, and otherwise waits or aborts it (R44)", () => {
+  const table: [string, ClusterState, downIds: number[], afterMs: number, string | undefined][] = [
     ["all prepare", preparingState(), [], 0, undefined],
     ["one is gone before the pause", holdingState(), [3], 0, "fail"],
     ["pg_upgrade runs", linkedState(), [], 30_000, undefined],
@@ -47,19 +53,21 @@ Deno.test("the leader commits with enough standbys, and otherwise waits or gives
     ["its only standby is gone", committedUpgradeState(), [2], 0, "release"],
     ["it does not open", committedUpgradeState(), [], 15_000, "release"],
   ];
-  for (const [name, state, gone, afterMs, step] of table) {
-    const seen = [1, 2, 3].map((id) => [id, gone.includes(id) ? unheard("gone", 10) : alive(report(id))]);
+
+  for (const [name, state, downIds, afterMs, step] of table) {
+    const seen = [1, 2, 3].map((id) => [id, downIds.includes(id) ? unheard("gone", 10) : alive(report(id))]);
     const input = policyInput(Object.fromEntries(seen), { phaseMs: afterMs, wallMs: 50_000 + afterMs });
+
     assertEquals(decideUpgrade(state, input)?.step, step, name);
   }
 });
 
-Deno.test("an agent takes the step that its files and the stage call for (R44)", () => {
+Deno.test("an agent chooses its upgrade step from the stage and the state of its files (R44)", () => {
   const stopped = { server: STOPPED };
   const linked = { server: STOPPED, upgrade: LINKED };
   const upgraded = {
     server: STOPPED,
-    upgrade: { ...NOTHING, major: 18 },
+    upgrade: { ...NOT_STAGED, major: 18 },
     data: { kind: "present", systemId: "8000", timeline: 1, shutdownLsn: 200 },
   } as const;
   const after = (state: ClusterState, step: "commit" | "rollback"): ClusterState =>
@@ -83,9 +91,10 @@ Deno.test("an agent takes the step that its files and the stage call for (R44)",
     [after(committedUpgradeState(), "rollback"), 3, linked, undefined],
   ];
   const steps = table.map(([state, id, patch]) =>
-    planUpgrade(state, testView(id, { upgrade: NOTHING, ...patch }))?.kind
+    planUpgrade(state, testView(id, { upgrade: NOT_STAGED, ...patch }))?.kind
   );
-  assertEquals(steps, table.map((row) => row[3]));
+
+  assertEquals(steps, table.map(([, , , expected]) => expected));
 });
 
 Deno.test("a new directory is removed only when it can't be needed (R44)", () => {
@@ -96,17 +105,21 @@ Deno.test("a new directory is removed only when it can't be needed (R44)", () =>
     [committedUpgradeState(), 3, null],
     [failed, 2, "discard"],
   ];
-  const chores = table.map(([state, id]) => planUpgradeWork(state, testView(id, { server: STOPPED, upgrade: LINKED })));
-  assertEquals(chores, table.map(([, , work]) => work && { kind: "upgrade_work", work }));
+  const plannedWork = table.map(([state, id]) =>
+    planUpgradeWork(state, testView(id, { server: STOPPED, upgrade: LINKED }))
+  );
+
+  assertEquals(plannedWork, table.map(([, , work]) => work && { kind: "upgrade_work", work }));
 });
 
-Deno.test("only the kept copy ends a rollback, and the history says that commits were given up (R44)", () => {
+Deno.test("only the node with the old version can win after a rollback, and the possible loss is recorded (R44)", () => {
   const state = applyAccepted(committedUpgradeState(), upgradeStep({ step: "rollback" }));
   const sealedAt = (id: number, lsn: number): Observation => alive(sealedReport(id, lsn, { pledge: 4, sealed: 4 }));
   const grantWith = (kept: Observation, lsn: number): unknown => {
     const { command } = decide(state, policyInput({ 2: sealedAt(2, lsn), 3: kept }));
     return command?.type === "grant" ? [command.winner.id, command.possibleLoss] : null;
   };
+
   assertEquals(grantWith(unheard("gone", 10), 50), null);
   assertEquals(grantWith(sealedAt(3, 160), 300), [3, { kind: "rollback" }]);
 });

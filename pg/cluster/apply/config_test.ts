@@ -1,3 +1,8 @@
+// Tests the versions of the cluster's configuration. `configureCommand(version, value)` sets work_mem on top of a
+// version.
+//
+// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with a snapshot.
+
 import { assertEquals } from "@std/assert";
 import {
   bootstrapCommand,
@@ -14,8 +19,10 @@ const assertWording = wordingOf(import.meta.url);
 
 Deno.test("a configuration change applies only to the version that it is based on", async (t) => {
   await assertWording(t, applyRefused(EMPTY_STATE, configureCommand(0, "1MB")));
+
   const bootstrapped = bootstrappedState();
   assertEquals(newestConfig(bootstrapped)?.version, 1);
+
   const changed = applyAccepted(bootstrapped, configureCommand(1, "2MB"));
   assertEquals(newestConfig(changed), {
     version: 2,
@@ -31,18 +38,20 @@ Deno.test("a configuration change applies only to the version that it is based o
 });
 
 Deno.test("a configuration version puts its cluster settings in effect", () => {
-  const found1 = {
+  const bootstrap = {
     ...bootstrapCommand(1, 1),
     cluster: { maximumLagBytes: 500, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
   } as const;
   const appointed = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
-  const bootstrapped = applyAccepted(registeredState(), appointed, found1);
+  const bootstrapped = applyAccepted(registeredState(), appointed, bootstrap);
+
   assertEquals(newestConfig(bootstrapped)?.cluster, {
     synchronousMode: "quorum",
     maximumLagBytes: 500,
     failoverTimeoutMs: 5000,
     kvQuotaBytes: 1 << 26,
   });
+
   const cluster = {
     synchronousMode: "off",
     maximumLagBytes: 900,
@@ -59,15 +68,17 @@ Deno.test("a configuration version puts its cluster settings in effect", () => {
     comment: "",
     atMs: 1,
   });
+
   assertEquals(changed.mode, "off");
   assertEquals(newestConfig(changed)?.cluster, cluster);
 });
 
-Deno.test("versions of the configuration are bounded, and newer ones stay", () => {
+Deno.test("the oldest configuration version is dropped at the limit", () => {
   let state = bootstrappedState();
   for (let after = 1; after <= MAX_CONFIGS; after += 1) {
     state = applyAccepted(state, configureCommand(after, `${after}MB`));
   }
+
   assertEquals(state.configs.length, MAX_CONFIGS);
   assertEquals(state.configs[0]?.version, 2);
 });

@@ -1,3 +1,9 @@
+// Tests the Raft commands that register, change and remove members.
+//
+// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3. `rule(standbys, k)` is a sync rule.
+// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with a snapshot. The
+// protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import { attemptCommand, registerCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import {
@@ -14,50 +20,58 @@ import { EMPTY_STATE } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a member that registers anew keeps its copy, tags and count", () => {
+Deno.test("a member that registers again keeps its data directory and tags", () => {
   const before = openState({ members: membersById(member(1, { tags: { nofailover: true } })) });
   const after = applyAccepted(before, { ...registerCommand(1), port: 6000 });
+
   assertEquals(after.members.get(1), member(1, { host: "h1", port: 6000, tags: { nofailover: true } }));
   assertEquals(after.mode, "quorum");
 });
 
-Deno.test("the initial members' files set the mode until it was set or there is a database", () => {
+Deno.test("a registering member sets the synchronous mode only before it is configured or a database exists", () => {
   assertEquals(applyAccepted(EMPTY_STATE, registerCommand(1, "off")).mode, "off");
+
   const set = applyAccepted(EMPTY_STATE, { type: "mode", mode: "strict" });
   assertEquals(applyAccepted(set, registerCommand(1, "off")).mode, "strict");
   assertEquals(applyAccepted(openState(), registerCommand(4, "off")).mode, "quorum");
 });
 
-Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18)", async (t) => {
+Deno.test("a member is forgotten only once no sync rule names it (R18)", async (t) => {
   const forget = { type: "forget", id: 3 } as const;
   await assertWording(t, applyRefused(openState(), forget));
   await assertWording(t, applyRefused(openState(), { type: "leave", id: 1 }));
   await assertWording(t, applyRefused(openState(), { type: "leave", id: 9 }));
+
   const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
   assertEquals(leaving.members.get(3)?.leaving, true);
   await assertWording(t, applyRefused(leaving, forget));
-  const free = applyAccepted(openState({ rules: [rule([2], 1)] }), forget);
-  assertEquals([...free.members.keys()], [1, 2]);
-  await assertWording(t, applyRefused(free, forget));
+
+  const released = applyAccepted(openState({ rules: [rule([2], 1)] }), forget);
+  assertEquals([...released.members.keys()], [1, 2]);
+  await assertWording(t, applyRefused(released, forget));
 });
 
-Deno.test("a member's leaving is taken back, unless it has left the Raft group", async (t) => {
+Deno.test("a removal can be cancelled until the member has left the Raft group", async (t) => {
   const state = openState({ rules: [rule([2], 1)] });
   const excluded = applyAccepted(applyAccepted(state, { type: "leave", id: 3 }), { type: "exclude", id: 3 });
+
   assertEquals(applyAccepted(excluded, { type: "stay", id: 3 }), state);
-  const gone = applyAccepted(state, { type: "leave", id: 3, leftGroup: true });
-  await assertWording(t, applyRefused(gone, { type: "stay", id: 3 }));
+
+  const leftGroup = applyAccepted(state, { type: "leave", id: 3, leftGroup: true });
+  await assertWording(t, applyRefused(leftGroup, { type: "stay", id: 3 }));
 });
 
 Deno.test("a leaving member is excluded once no rule names it (R18)", async (t) => {
   const exclude = { type: "exclude", id: 3 } as const;
   await assertWording(t, applyRefused(openState({ rules: [] }), exclude));
+
   const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
   await assertWording(t, applyRefused(leaving, exclude));
-  const free = applyAccepted({ ...leaving, rules: [rule([2], 1)] }, exclude);
-  assertEquals(free.members.get(3)?.excluded, true);
-  await assertWording(t, applyRefused(free, exclude));
-  await assertWording(t, applyRefused(free, { ...exclude, id: 9 }));
+
+  const released = applyAccepted({ ...leaving, rules: [rule([2], 1)] }, exclude);
+  assertEquals(released.members.get(3)?.excluded, true);
+  await assertWording(t, applyRefused(released, exclude));
+  await assertWording(t, applyRefused(released, { ...exclude, id: 9 }));
 });
 
 Deno.test("discarded WAL is recorded once for each member, in the record of the epoch (R29)", async (t) => {
@@ -68,6 +82,7 @@ Deno.test("discarded WAL is recorded once for each member, in the record of the 
     commits: null,
     mayBeAcknowledged: false,
   }, { ...gaveUp, id: 3 });
+
   assertEquals(state.history.at(-1)?.givenUp, [
     { id: 1, bytes: 20, commits: null, mayBeAcknowledged: false },
     { id: 3, bytes: 10, commits: 1, mayBeAcknowledged: false },
@@ -83,10 +98,13 @@ Deno.test("commands about a member are refused if it does not exist", async (t) 
     { type: "maintenance", id: 9, maintenance: true },
     { type: "task", id: 9, kind: "reload", inPlace: false, atMs: 0 },
   ];
+
   for (const command of commands) {
     await assertWording(t, applyRefused(openState(), command));
   }
+
   await assertWording(t, applyRefused(openState(), { type: "count", id: 1 }));
+
   const away = applyAccepted(openState(), { type: "away", id: 1, away: true });
   assertEquals(away.members.get(1), member(1, { away: true }));
 });
@@ -97,13 +115,17 @@ Deno.test("a change of one tag keeps the others", () => {
     { type: "tags", id: 3, tags: { failoverPriority: 2, cascadeFrom: 2 } },
     { type: "tags", id: 3, tags: { noloadbalance: true } },
   );
+
   assertEquals(state.members.get(3), member(3, { tags: { failoverPriority: 2, cascadeFrom: 2, noloadbalance: true } }));
 });
 
-Deno.test("of two tasks that were each found to leave enough standbys, the second is refused", async (t) => {
+Deno.test("a task is refused if another one was accepted after its preflight check", async (t) => {
   const reinit = { type: "task", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
   const first = applyAccepted(openState(), { ...reinit, id: 2 });
+
   await assertWording(t, applyRefused(first, { ...reinit, id: 3 }));
+
+  // It is accepted after a new check, or if the other task is only a reload.
   applyAccepted(first, { ...reinit, id: 3, checkedAfter: 1 });
   applyAccepted(openState(), { ...reinit, id: 2, kind: "reload" }, { ...reinit, id: 3 });
 });
@@ -118,10 +140,12 @@ Deno.test("a member has one task at a time, and an outcome belongs to its task",
   });
   const outcome = { done: true, why: "" };
   const fulfil = (number: number): ClusterCommand => ({ type: "fulfil", id: 2, number, outcome });
-  const asked = applyAccepted(openState(), task("restart"), task("reload"));
-  const { task: given } = asked.members.get(2) ?? {};
-  assertEquals(given, { number: 2, kind: "reload", inPlace: false, atMs: 5, outcome: null });
-  await assertWording(t, applyRefused(asked, fulfil(1)));
-  const carriedOut = applyAccepted(asked, fulfil(2));
-  assertEquals(carriedOut.members.get(2)?.task?.outcome, outcome);
+  const requested = applyAccepted(openState(), task("restart"), task("reload"));
+  const { task: current } = requested.members.get(2) ?? {};
+
+  assertEquals(current, { number: 2, kind: "reload", inPlace: false, atMs: 5, outcome: null });
+  await assertWording(t, applyRefused(requested, fulfil(1)));
+
+  const finished = applyAccepted(requested, fulfil(2));
+  assertEquals(finished.members.get(2)?.task?.outcome, outcome);
 });

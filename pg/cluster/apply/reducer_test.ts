@@ -1,3 +1,7 @@
+// Tests the size limits and the serialization of the replicated cluster state.
+//
+// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import { decodeState, encodeState } from "../../../server/ha/state.ts";
 import { attemptCommand, registerCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
@@ -6,7 +10,7 @@ import { MAX_GRANTS } from "../epoch.ts";
 import { MAX_HISTORY } from "../history.ts";
 import { EMPTY_STATE } from "../state.ts";
 
-Deno.test("history and grants are bounded, and newer ones stay", () => {
+Deno.test("the oldest grants and history records are dropped at their limits", () => {
   let state = openState();
   for (let epoch = 2; epoch <= MAX_GRANTS + 2; epoch += 1) {
     state = applyAccepted(
@@ -20,12 +24,13 @@ Deno.test("history and grants are bounded, and newer ones stay", () => {
       }),
     );
   }
+
   assertEquals(state.grants.length, MAX_GRANTS);
   assertEquals(state.grants.at(-1)?.epoch, MAX_GRANTS + 2);
   assertEquals(state.history.length, MAX_HISTORY);
 });
 
-Deno.test("state and commands survive a snapshot and the log", () => {
+Deno.test("states and commands are unchanged by encoding and decoding", () => {
   const states = [EMPTY_STATE, openState(), applyAccepted(openState(), attemptCommand())];
   for (const state of states) {
     assertEquals(decodeState(encodeState(state)), state);

@@ -1,3 +1,10 @@
+// Tests the Raft commands of a major upgrade from system ID 7000 to 8000. Node 1 is the primary, and node 3 keeps the
+// old version for a rollback. `linkedState(...ids)` is the stage in which these nodes have built their new data
+// directories.
+//
+// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with a snapshot. The
+// protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import { attemptCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import {
@@ -38,7 +45,7 @@ Deno.test("an upgrade passes its stages, and only the commit changes the databas
   ]);
 });
 
-Deno.test("a step that is out of turn changes nothing (R44)", async (t) => {
+Deno.test("an upgrade step is refused in the wrong stage (R44)", async (t) => {
   const table: [string, ClusterState, ClusterCommand][] = [
     ["begin during a failover", sealingState(), beginUpgrade()],
     ["begin while paused", openState({ paused: true }), beginUpgrade()],
@@ -68,6 +75,7 @@ Deno.test("a step that is out of turn changes nothing (R44)", async (t) => {
       upgradeStep({ step: "rollback" }),
     ],
   ];
+
   await assertWording(
     t,
     Object.fromEntries(table.map(([name, state, command]) => [name, applyRefused(state, command)])),
@@ -78,6 +86,7 @@ Deno.test("members whose data checksums differ end an upgrade before its pause (
   const prepared = (id: number, hasChecksums: boolean): ClusterCommand =>
     upgradeStep({ step: "prepared", id, major: 18, rehearsalMs: null, hasChecksums, notes: [] });
   const state = applyAccepted(applyAccepted(preparingState(), prepared(1, true)), prepared(2, false));
+
   assertEquals(state.upgrade?.stage, "failed");
 });
 
@@ -90,26 +99,28 @@ Deno.test("before the commit, a failure brings the old version back (R44)", () =
     [holdingState(), attemptCommand(), sealingState().phase],
     [linkedState(1, 2, 3), cancel, restart],
   ];
-  for (const [state, command, wanted] of table) {
+
+  for (const [state, command, expectedPhase] of table) {
     const { upgrade, phase, systemId, rules } = applyAccepted(state, command);
-    assertEquals([upgrade?.stage, phase, systemId, rules], ["failed", wanted, "7000", state.rules]);
+    assertEquals([upgrade?.stage, phase, systemId, rules], ["failed", expectedPhase, "7000", state.rules]);
   }
 });
 
-Deno.test("after the commit only linked copies count, and after a rollback only the kept one (R44)", () => {
-  const table: [ClusterState, "commit" | "release" | "rollback", string, number[]][] = [
+Deno.test("after the commit only linked data directories count, and after a rollback only the kept one (R44)", () => {
+  const table: [before: ClusterState, step: "commit" | "release" | "rollback", systemId: string, ids: number[]][] = [
     [linkedState(1, 3), "commit", "8000", [1, 3]],
     [linkedState(1, 2, 3), "commit", "8000", [1, 2]],
     [committedUpgradeState(), "release", "8000", [1, 2, 3]],
     [committedUpgradeState(), "rollback", "7000", [3]],
   ];
+
   for (const [before, step, systemId, ids] of table) {
     const state = applyAccepted(before, upgradeStep({ step }));
     assertEquals([state.systemId, [1, 2, 3].filter((id) => dataDirIdOf(state, id))], [systemId, ids]);
   }
 });
 
-Deno.test("the way back is to the version that runs, even if no member has registered it yet (R44)", () => {
+Deno.test("a rollback targets the running major version, even if no member has registered it yet (R44)", () => {
   const state = applyAccepted(openState({ programs: { major: 17, binDir: null } }), beginUpgrade());
   assertEquals(state.upgrade?.formerMajor, 17);
 });

@@ -1,3 +1,10 @@
+// Tests the prediction, shown to users during an outage, of whether and when a failover will start.
+//
+// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3. `rule(standbys, k)` is a sync rule.
+// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
+// been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms (epoch, seal, grant,
+// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import { member, membersById, openState, rule, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import {
@@ -14,11 +21,11 @@ import type { Observation } from "../decision.ts";
 import type { AgentReport } from "../report/agent_report.ts";
 import { type FailoverOutlook, predictFailover } from "./failover_outlook.ts";
 
-type Seen = Readonly<Record<number, Observation>>;
+type ObservedNodes = Readonly<Record<number, Observation>>;
 
 /** The outlook on one node. By default that is node 2, as the Raft leader. */
 function outlookOf(
-  seen: Seen,
+  seen: ObservedNodes,
   state: ClusterState = openState(),
   { localId, leaderId } = { localId: 2, leaderId: 2 },
 ): FailoverOutlook | null {
@@ -38,7 +45,7 @@ function cutOff(id: number, ms: number, patch: Partial<AgentReport> = {}): Obser
 const STANDBYS = { 2: alive(report(2)), 3: alive(report(3)) };
 
 /** The faults that last until a timeout, by how long they have lasted. The tests' `failover_timeout` is 5 s. */
-const TIMED_FAULTS: Readonly<Record<string, (ms: number) => Seen>> = {
+const TIMED_FAULTS: Readonly<Record<string, (ms: number) => ObservedNodes>> = {
   "a lost machine": (ms) => ({
     1: unheard("silent", ms),
     2: cutOff(2, ms, { unreachedNodes: [1] }),
@@ -64,12 +71,14 @@ Deno.test("a stalled primary's failover is due a timeout after its last commit",
 });
 
 Deno.test("a failover for a full disk is due from the first report, and counts down although test commits succeed", () => {
-  const roomy = { 2: alive(report(2, { hasRoom: true })), 3: alive(report(3, { hasRoom: true })) };
-  const full = (others: Partial<AgentReport>): Seen => ({
+  const withDiskSpace = { 2: alive(report(2, { hasRoom: true })), 3: alive(report(3, { hasRoom: true })) };
+  const full = (others: Partial<AgentReport>): ObservedNodes => ({
     1: alive(primaryReport({ isDiskFull: true }, others)),
-    ...roomy,
+    ...withDiskSpace,
   });
+
   assertEquals(outlookOf(full({})), { kind: "due", inMs: 5000 });
+
   const checked = { 2: alive(report(2, { hasSystemError: false })), 3: alive(report(3, { hasSystemError: false })) };
   assertEquals(outlookOf({ ...full({ hasSystemError: true, systemErrorMs: 3000 }), ...checked }), {
     kind: "due",
@@ -78,15 +87,16 @@ Deno.test("a failover for a full disk is due from the first report, and counts d
 });
 
 Deno.test("a failover is not ruled out while commits wait for standbys that have yet to try reconnecting", () => {
-  const waiting = (sinceCommitMs: number): Seen => ({
+  const waiting = (sinceCommitMs: number): ObservedNodes => ({
     1: alive(primaryReport({ standbys: [] }), { sinceCommitMs }),
     ...STANDBYS,
   });
+
   assertEquals(outlookOf(waiting(2000)), { kind: "due_unless_reconnected", inMs: 3000 });
   assertEquals(outlookOf(waiting(6000)), { kind: "none", why: "not_failed" });
 });
 
-Deno.test("an outage that no failover will end says why", () => {
+Deno.test("an outage that no failover will end is reported with the reason", () => {
   const lost = { 1: unheard("silent", 2000), 2: cutOff(2, 2000), 3: cutOff(3, 2000) };
   const tagged = membersById(member(1), ...[2, 3].map((id) => member(id, { tags: { nofailover: true } })));
   const pair = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
@@ -101,6 +111,7 @@ Deno.test("an outage that no failover will end says why", () => {
     ["degrades", { 1: alive(primaryReport()), 2: cutOff(2, 2000) }, pair],
     ["not_failed", { 1: alive(primaryReport({ isDiskFull: true })), ...STANDBYS }, openState()],
   ] as const;
+
   for (const [why, seen, state] of cases) assertEquals(outlookOf(seen, state), { kind: "none", why });
 });
 
@@ -156,7 +167,7 @@ Deno.test("another node's link to the primary rules out a failover only if that 
 });
 
 Deno.test("a follower does not rule out a failover for lack of a standby that the leader reaches", () => {
-  const seenByLeader = (unreachedNodes: number[]): Seen => ({
+  const seenByLeader = (unreachedNodes: number[]): ObservedNodes => ({
     1: unheard("silent", 2000),
     2: cutOff(2, 2000, { unreachedNodes }),
     3: unheard("silent", 9000),

@@ -1,3 +1,8 @@
+// Tests when a new primary runs the checkpoint that pg_rewind needs on its source.
+//
+// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. The protocol's
+// terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import { grantedState, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import {
@@ -16,7 +21,13 @@ function opened(): ClusterState {
   return grantedState({ phase: { kind: "open", epoch: 2, switchover: null } });
 }
 
-function wants(state: ClusterState, hba: RenderedState["hba"], isAwaited: boolean, patch: ViewPatch = {}): boolean {
+/** Whether node 2 wants a checkpoint. `isAwaited` means that a member waits for it before its rewind. */
+function needsCheckpoint(
+  state: ClusterState,
+  hba: RenderedState["hba"],
+  { isAwaited }: { readonly isAwaited: boolean },
+  patch: ViewPatch = {},
+): boolean {
   const view = testView(2, {
     server: primaryServer({ timeline: 3 }),
     rendered: { hba, rule: 2 },
@@ -26,22 +37,23 @@ function wants(state: ClusterState, hba: RenderedState["hba"], isAwaited: boolea
   return wantsCheckpoint(state, patchView(view, { isCheckpointAwaited: isAwaited }));
 }
 
-Deno.test("a primary makes its checkpoint once it is open, so that no client waits for it (T17)", () => {
-  assertEquals(wants(opened(), "open", false), true);
-  assertEquals(wants(opened(), "closed", false), false);
-  assertEquals(wants(grantedState(), "closed", false), false);
+Deno.test("a new primary runs its checkpoint only after it has opened, so that no client waits for it (T17)", () => {
+  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: false }), true);
+  assertEquals(needsCheckpoint(opened(), "closed", { isAwaited: false }), false);
+  assertEquals(needsCheckpoint(grantedState(), "closed", { isAwaited: false }), false);
 });
 
-Deno.test("a member that must be rewound before the barrier gets the checkpoint before it (T17, R20)", () => {
-  assertEquals(wants(grantedState(), "closed", true), true);
-  assertEquals(wants(opened(), "closed", true), true);
+Deno.test("a new primary runs its checkpoint before the barrier if a member is waiting to be rewound (T17, R20)", () => {
+  assertEquals(needsCheckpoint(grantedState(), "closed", { isAwaited: true }), true);
+  assertEquals(needsCheckpoint(opened(), "closed", { isAwaited: true }), true);
 });
 
-Deno.test("one checkpoint is enough for an epoch, and only the primary makes it (T17)", () => {
-  assertEquals(wants(opened(), "open", true, { checkpointEpoch: 2 }), false);
-  assertEquals(wants(opened(), "open", true, { checkpointEpoch: 1 }), true);
-  assertEquals(wants(openState(), "open", true), false);
-  assertEquals(wants(opened(), "open", true, { server: cutStandby() }), false);
+Deno.test("only the primary runs the checkpoint, once per epoch (T17)", () => {
+  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: true }, { checkpointEpoch: 2 }), false);
+  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: true }, { checkpointEpoch: 1 }), true);
+  assertEquals(needsCheckpoint(openState(), "open", { isAwaited: true }), false);
+  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: true }, { server: cutStandby() }), false);
+
   const older = { saved: { pledge: 1, epoch: 1 } };
-  assertEquals(wants(opened(), "open", true, older), false);
+  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: true }, older), false);
 });

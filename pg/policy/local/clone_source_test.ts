@@ -1,7 +1,10 @@
+// Tests the order in which a node tries clone sources. Node 1 is the primary.
+
 import { assertEquals } from "@std/assert";
 import { member } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { chooseCloneSource } from "./clone_source.ts";
 
+// `expected` lists the source after 0, 1, 2 and 3 failed clones.
 for (
   const [name, standbys, expected] of [
     ["the primary alone", [], [1, 1, 1, 1]],

@@ -2,18 +2,18 @@ import { assert, assertEquals } from "@std/assert";
 import { applyAccepted, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { yieldsForFullDisk } from "./disk_space.ts";
 
-Deno.test("a full primary yields only to standbys that can go on without it", () => {
-  const all = (): boolean => true;
+Deno.test("a primary with a full disk steps down only if its standbys can take over", () => {
+  const allHaveSpace = (): boolean => true;
   const inMaintenance = [2, 3].reduce(
     (state, id) => applyAccepted(state, { type: "maintenance", id, maintenance: true }),
     openState(),
   );
-  assert(yieldsForFullDisk(openState(), 0, all));
-  assertEquals([
-    yieldsForFullDisk(openState(), null, all),
-    yieldsForFullDisk(openState(), 5_000_000, all),
-    yieldsForFullDisk(openState(), 0, (id) => id === 2),
-    yieldsForFullDisk(openState({ paused: true }), 0, all),
-    yieldsForFullDisk(inMaintenance, 0, all),
-  ], Array(5).fill(false));
+
+  // The second argument is the primary's free space in bytes, or null if that is unknown.
+  assert(yieldsForFullDisk(openState(), 0, allHaveSpace));
+  assertEquals(yieldsForFullDisk(openState(), null, allHaveSpace), false, "its free space is unknown");
+  assertEquals(yieldsForFullDisk(openState(), 5_000_000, allHaveSpace), false, "it has space left");
+  assertEquals(yieldsForFullDisk(openState(), 0, (id) => id === 2), false, "only one standby has space");
+  assertEquals(yieldsForFullDisk(openState({ paused: true }), 0, allHaveSpace), false, "failover is paused");
+  assertEquals(yieldsForFullDisk(inMaintenance, 0, allHaveSpace), false, "the standbys are in maintenance");
 });

@@ -1,3 +1,9 @@
+// Tests the last check before an agent runs a step. Each row is an unsafe step that the planner should never produce.
+//
+// `testView(id, patch)` is what the agent of a standby observes locally, and `cutStandby()` is a standby without an
+// upstream. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. The
+// protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertThrows } from "@std/assert";
 import { InvariantError } from "../../../base/errors.ts";
 import { grantedState, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";

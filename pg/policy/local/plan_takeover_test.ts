@@ -1,3 +1,11 @@
+// Tests the steps by which the winner of a failover becomes the primary. `runPlan()` simulates an agent's steps until
+// it is idle.
+//
+// `testView(id, patch)` is what the agent of a standby observes locally, and `cutStandby()` is a standby without an
+// upstream. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2.
+// `copy(id)` identifies a node's data directory (incarnation 10 * id by default). The protocol's terms (epoch, seal,
+// grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import {
   applyAccepted,
@@ -20,15 +28,18 @@ import { nextStep, plan } from "./plan.ts";
 import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
-Deno.test("a standby seals, wins, and is closed and has replayed before it promotes (R12, R19, R20)", () => {
+Deno.test("a winning standby seals, closes and finishes replay before it promotes (R12, R19, R20)", () => {
   const before = testView(2, {
     server: standby({ endLsn: 100, replayLsn: 80, replayDone: false, sessions: 2 }),
     slots: [],
   });
   const sealed = runPlan(sealingState(), before);
+
   assertEquals(sealed.kinds, ["cut_upstream"]);
+
   const granted = applyAccepted(sealed.state, grantCommand());
   const { kinds, state } = runPlan(granted, sealed.view);
+
   assertEquals(kinds, [
     "set_slots",
     "set_rule",
@@ -48,6 +59,7 @@ Deno.test("a standby seals, wins, and is closed and has replayed before it promo
 Deno.test("the old primary may win, as a closed standby that promotes anew (R16, R24)", () => {
   const sealed = runPlan(sealingState(), primaryTestView());
   assertEquals(sealed.kinds, ["pledge", "stop", "start"]);
+
   const granted = applyAccepted(
     sealed.state,
     grantCommand({
@@ -56,6 +68,7 @@ Deno.test("the old primary may win, as a closed standby that promotes anew (R16,
       sealed: [{ ...copy(1), position: { epoch: 1, lsn: 100 } }],
     }),
   );
+
   assertEquals(runPlan(granted, sealed.view).kinds, [
     "set_slots",
     "set_rule",
@@ -76,16 +89,20 @@ Deno.test("a takeover resumes from wherever the agent died (R15)", () => {
     slots: [],
   });
   let state = granted;
+
   for (let i = 0; i < 30; i += 1) {
     const step = nextStep(state, view);
     if (step.kind === "idle") break;
-    // The agent is a new one, which has rendered nothing and passed no barrier itself.
-    const again = patchView(view, { rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] });
-    const end = runPlan(state, again);
+    // Simulate a restart of the agent before this step: it forgets its configuration and its barrier.
+    const restarted = patchView(view, { rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] });
+    const end = runPlan(state, restarted);
+
     assertEquals(end.state.phase.kind, "open", step.kind);
+
     state = committed(state, view, step);
     view = effectOf(view, step);
   }
+
   assertEquals(state.phase.kind, "open");
 });
 
@@ -96,18 +113,19 @@ Deno.test("a promotion waits for each of its preconditions (R13, R19)", () => {
     rendered: { hba: "closed", rule: 2 },
     saved: { pledge: 2, upstream: null, epoch: 2 },
   });
-  const at = (patch: ViewPatch): AgentStep["kind"] => nextStepKind(granted, patchView(ready, patch));
+  const stepFor = (patch: ViewPatch): AgentStep["kind"] => nextStepKind(granted, patchView(ready, patch));
+
   assertEquals(nextStep(granted, ready), { kind: "promote", timeline: 3 });
-  assertEquals(at({ saved: { upstream: { id: 1, epoch: 1 } } }), "cut_upstream");
-  assertEquals(at({ server: cutStandby({ receiver: true }) }), "cut_upstream");
-  assertEquals(at({ slots: [] }), "set_slots");
+  assertEquals(stepFor({ saved: { upstream: { id: 1, epoch: 1 } } }), "cut_upstream");
+  assertEquals(stepFor({ server: cutStandby({ receiver: true }) }), "cut_upstream");
+  assertEquals(stepFor({ slots: [] }), "set_slots");
   // No slot may be free: that must not prevent a promotion (T23).
-  assertEquals(at({ slots: [], failedSteps: 1 }) === "set_slots", false);
-  assertEquals(at({ rendered: { hba: "closed", rule: 0 } }), "set_rule");
-  assertEquals(at({ rendered: { hba: "open", rule: 2 } }), "close");
-  assertEquals(at({ server: cutStandby({ sessions: 1 }) }), "close");
-  assertEquals(at({ server: cutStandby({ replayDone: false }) }), "unblock_replay");
-  assertEquals(at({ saved: { epoch: 1 } }), "own");
+  assertEquals(stepFor({ slots: [], failedSteps: 1 }) === "set_slots", false);
+  assertEquals(stepFor({ rendered: { hba: "closed", rule: 0 } }), "set_rule");
+  assertEquals(stepFor({ rendered: { hba: "open", rule: 2 } }), "close");
+  assertEquals(stepFor({ server: cutStandby({ sessions: 1 }) }), "close");
+  assertEquals(stepFor({ server: cutStandby({ replayDone: false }) }), "unblock_replay");
+  assertEquals(stepFor({ saved: { epoch: 1 } }), "own");
 });
 
 Deno.test("a winner that promoted and stopped before it could announce that does not promote twice (R17, R24)", () => {
@@ -117,17 +135,18 @@ Deno.test("a winner that promoted and stopped before it could announce that does
     rendered: { hba: "closed", rule: 2 },
     saved: { pledge: 2, upstream: null, epoch: 2 },
   });
+
   assertEquals(nextStepKind(granted, view), "idle");
 });
 
-Deno.test("a winner that stops between promotion and opening is lost (R21, R24)", () => {
-  const at = (server: LocalView["server"]): AgentStep["kind"] =>
+Deno.test("a winner that stops between promotion and opening does not resume its takeover (R21, R24)", () => {
+  const stepFor = (server: LocalView["server"]): AgentStep["kind"] =>
     nextStepKind(
       grantedState(),
       testView(2, { server, rendered: { hba: "closed", rule: 2 }, saved: { pledge: 2, epoch: 2, upstream: null } }),
     );
-  assertEquals(at(cutStandby()), "idle");
-  assertEquals(at({ kind: "hung", detail: "" }), "idle");
+  assertEquals(stepFor(cutStandby()), "idle");
+  assertEquals(stepFor({ kind: "hung", detail: "" }), "idle");
 });
 
 Deno.test("a winner applies parameters while its barrier fails, but not while its promotion does (R21)", () => {

@@ -1,3 +1,9 @@
+// Tests the steps by which agents create, adopt or first clone the database.
+//
+// `testView(id, patch)` is what the agent of a standby observes locally, and `cutStandby()` is a standby without an
+// upstream. The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of
+// docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import { bootstrapCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import {
@@ -27,7 +33,7 @@ function bootstrapping(bootstrapNode: number, attempt = 1): ClusterState {
 }
 
 Deno.test("the bootstrap node creates and announces the database, and the others wait (R34)", () => {
-  const at = (id: number, patch: ViewPatch = {}): AgentStep =>
+  const stepOf = (id: number, patch: ViewPatch = {}): AgentStep =>
     nextStep(
       bootstrapping(1, 3),
       testView(id, {
@@ -37,19 +43,21 @@ Deno.test("the bootstrap node creates and announces the database, and the others
         saved: { incarnation: null, upstream: null, ...patch.saved },
       }),
     );
-  const made = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
-  assertEquals(at(1), { kind: "initialize", attempt: 3 });
-  assertEquals(at(2).kind, "idle");
-  assertEquals(at(1, { job: { kind: "initialize", epoch: 0 } }).kind, "idle");
-  // Also what it made for an attempt before this one.
-  const own = { data: made, saved: { bootstrapAttempt: 1, incarnation: 10 } };
-  assertEquals(at(1, own), { kind: "announce_bootstrap", attempt: 3 });
-  assertEquals(at(1, { data: made }).kind, "idle");
-  assertEquals(at(1, { data: UNUSABLE }).kind, "idle");
+  const created = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
+
+  assertEquals(stepOf(1), { kind: "initialize", attempt: 3 });
+  assertEquals(stepOf(2).kind, "idle");
+  assertEquals(stepOf(1, { job: { kind: "initialize", epoch: 0 } }).kind, "idle");
+
+  // A database that it created in an earlier attempt is announced too.
+  const createdEarlier = { data: created, saved: { bootstrapAttempt: 1, incarnation: 10 } };
+  assertEquals(stepOf(1, createdEarlier), { kind: "announce_bootstrap", attempt: 3 });
+  assertEquals(stepOf(1, { data: created }).kind, "idle");
+  assertEquals(stepOf(1, { data: UNUSABLE }).kind, "idle");
   assertEquals(nextStepKind(EMPTY_STATE, testView(1)), "idle");
 });
 
-Deno.test("a database that is adopted is never moved, wherever its adoption was cut short (R34)", () => {
+Deno.test("an interrupted adoption resumes, and never moves the database aside (R34)", () => {
   const data = { kind: "present", systemId: "9", timeline: 4, shutdownLsn: 1 } as const;
   const view = (id: number, patch: ViewPatch = {}): LocalView =>
     testView(id, {
@@ -59,18 +67,20 @@ Deno.test("a database that is adopted is never moved, wherever its adoption was 
       ...patch,
       saved: { incarnation: null, upstream: null, pledge: 0, ...patch.saved },
     });
-  const at = (id: number, patch: ViewPatch = {}): AgentStep => nextStep(bootstrapping(1, 3), view(id, patch));
-  assertEquals(at(1), { kind: "adopt", attempt: 3 });
-  assertEquals(at(2).kind, "idle");
-  assertEquals(at(1, { saved: { adopted: "9" } }).kind, "adopt");
+  const stepOf = (id: number, patch: ViewPatch = {}): AgentStep => nextStep(bootstrapping(1, 3), view(id, patch));
+
+  assertEquals(stepOf(1), { kind: "adopt", attempt: 3 });
+  assertEquals(stepOf(2).kind, "idle");
+  assertEquals(stepOf(1, { saved: { adopted: "9" } }).kind, "adopt");
+
   const done = { saved: { adopted: "9", incarnation: 10 } };
-  assertEquals(at(1, done), { kind: "announce_bootstrap", attempt: 3 });
-  assertEquals(at(1, { ...done, adopts: false }).kind, "idle");
+  assertEquals(stepOf(1, done), { kind: "announce_bootstrap", attempt: 3 });
+  assertEquals(stepOf(1, { ...done, adopts: false }).kind, "idle");
   // Another database has become the cluster's.
   assertEquals(nextStepKind(openState(), view(3, done)), "idle");
 });
 
-Deno.test("a bootstrap node opens only when others hold commits (R6, R34)", () => {
+Deno.test("a bootstrap node does not open before it has synchronous standbys (R6, R34)", () => {
   const state = applyAccepted(bootstrapping(1), bootstrapCommand(1, 1));
   const view = testView(1, {
     data: { kind: "present", systemId: "7000", timeline: 1, shutdownLsn: 1 },
@@ -80,28 +90,32 @@ Deno.test("a bootstrap node opens only when others hold commits (R6, R34)", () =
     saved: { pledge: 0, bootstrapAttempt: 1, upstream: null },
   });
   const { kinds, state: end } = runPlan(state, view);
+
   assertEquals(end.phase.kind, "granted");
   assertEquals(kinds, ["start", "set_slots", "set_rule", "promote", "announce_promotion", "set_logins"]);
 });
 
-Deno.test("a bootstrap node that lost the bootstrap moves its database aside and clones; a foreign one is never touched (R34)", () => {
+Deno.test("a node moves aside the database of its own superseded bootstrap, but never touches a foreign one (R34)", () => {
   const foreign = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
   for (const state of [openState(), sealingState(), grantedState()]) {
-    const at = (bootstrapAttempt: number, server: LocalView["server"]): AgentStep["kind"] =>
+    const stepOf = (bootstrapAttempt: number, server: LocalView["server"]): AgentStep["kind"] =>
       nextStepKind(state, testView(3, { data: foreign, server, saved: { pledge: 2, bootstrapAttempt } }));
-    assertEquals(at(1, STOPPED), "move_aside");
-    assertEquals(at(1, cutStandby()), "stop");
-    assertEquals(at(0, STOPPED), "idle");
-    assertEquals(at(0, primaryServer()), "idle");
+    assertEquals(stepOf(1, STOPPED), "move_aside");
+    assertEquals(stepOf(1, cutStandby()), "stop");
+    assertEquals(stepOf(0, STOPPED), "idle");
+    assertEquals(stepOf(0, primaryServer()), "idle");
   }
 });
 
-Deno.test("an empty member takes the programs of the primary's version before it clones", () => {
+Deno.test("an empty member switches to the binaries of the primary's major version before it clones", () => {
   const open = openState();
   const state = { ...open, members: new Map([...open.members].map(([id, one]) => [id, { ...one, version: "18.6" }])) };
   const switches = (major: number, patch: ViewPatch): boolean => {
     const upgrade = { major, linked: null, isStaged: false, hasFormer: false };
     return nextStep(state, { ...testView(2, { server: STOPPED, ...patch }), upgrade }).kind === "use_programs";
   };
-  assertEquals([switches(17, { data: EMPTY }), switches(18, { data: EMPTY }), switches(17, {})], [true, false, false]);
+
+  assertEquals(switches(17, { data: EMPTY }), true);
+  assertEquals(switches(18, { data: EMPTY }), false, "it has that version already");
+  assertEquals(switches(17, {}), false, "it has data");
 });

@@ -17,11 +17,14 @@ Deno.test("redactParameterValues() removes only parameter values from a server's
       { ...base, version: 2, parameters: { "app.key": "secret two", shared_preload_libraries: "pgaudit" } },
     ],
   });
+
   assertEquals(redactParameterValues(state, null), null);
   assertEquals(
     redactParameterValues(state, 'invalid value for "app.key": "secret two", not "secret"'),
     'invalid value for "app.key": "…", not "…"',
   );
+
+  // The values of harmless parameters stay readable.
   assertEquals(redactParameterValues(state, "4MB is too much"), "4MB is too much");
   assertEquals(redactParameterValues(state, "could not load pgaudit.so"), "could not load pgaudit.so");
 });
