@@ -1,3 +1,6 @@
+// Tests the ownership of an archive. A cluster proves it with numbered claims: objects with a random nonce in the
+// repository. A clone of the cluster loses the archive when it finds a claim that is not its own.
+
 import { assertEquals, assertRejects } from "@std/assert";
 import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
@@ -12,6 +15,7 @@ import { type ArchiveState, NO_ARCHIVE } from "./types.ts";
 const ARCHIVE = sampleArchive();
 const FOREIGN_KEY = "encrypted with a foreign key";
 
+/** A repository with the given nonces, by claim number. */
 async function storeWith(nonces: Record<number, string>): Promise<ObjectStore> {
   const store = createMemoryStore();
   for (const [number, nonce] of Object.entries(nonces)) {
@@ -30,6 +34,7 @@ interface Primary {
   state: ArchiveState;
 }
 
+/** A primary that applies its archive commands at once, without Raft. */
 function primaryOn(store: ObjectStore, ports: Partial<OwnershipPorts> = {}): Primary {
   const primary: Primary = {
     state: { ...NO_ARCHIVE, archive: ARCHIVE },
@@ -59,29 +64,35 @@ Deno.test("checkClaim() distinguishes held, unwritten and lost claims (R50)", as
     ["foreign key", { 1: "a", 2: FOREIGN_KEY }, "lost"],
     ["successor with a foreign key", { 2: "n", 3: FOREIGN_KEY }, "lost"],
   ];
-  for (const [name, nonces, want] of cases) {
-    assertEquals(await checkClaim(await storeWith(nonces), ARCHIVE.claim), want, name);
+
+  for (const [name, nonces, expected] of cases) {
+    assertEquals(await checkClaim(await storeWith(nonces), ARCHIVE.claim), expected, name);
   }
 });
 
 Deno.test("an absent first claim has expired if the archive has an identity (R50)", async () => {
   const [store, first] = [createMemoryStore(), { number: 1, nonce: "a" }];
   assertEquals(await checkClaim(store, first), "unwritten");
+
   await store.create(IDENTITY_KEY, new Uint8Array(1));
   assertEquals(await checkClaim(store, first), "lost");
 });
 
-Deno.test("a primary completes a pending claim and renews it, after which a copy may not delete (R50)", async () => {
+Deno.test("a primary completes and renews its claim, after which a clone of the cluster may not delete (R50)", async () => {
   const store = await storeWith({ 1: "a" });
   let nowMs = 0;
-  const [original, copy] = [primaryOn(store, { nowMs: () => nowMs }), primaryOn(store)];
+  const [original, clone] = [primaryOn(store, { nowMs: () => nowMs }), primaryOn(store)];
+
   for (const [atMs, claims] of [[0, 3], [CLAIM_INTERVAL_MS - 1, 3], [CLAIM_INTERVAL_MS, 4]] as const) {
     nowMs = atMs;
     await original.ownership.renewIfDue(ARCHIVE);
+
     assertEquals((await store.list("claims")).length, claims);
   }
-  await assertRejects(() => copy.ownership.requireForDeletion(ARCHIVE), NotOwner);
-  assertEquals(copy.state.archive?.closedBy, "lost_claim");
+
+  await assertRejects(() => clone.ownership.requireForDeletion(ARCHIVE), NotOwner);
+  assertEquals(clone.state.archive?.closedBy, "lost_claim");
+
   await original.ownership.requireForUpload(ARCHIVE);
 });
 
@@ -90,9 +101,12 @@ Deno.test("a claim that cannot be written is not lost, and still permits deletio
   const full = { ...store };
   full.create = () => Promise.reject(new Error("No space"));
   const { ownership } = primaryOn(full);
+
   await assertRejects(() => ownership.requireForUpload(ARCHIVE), Error, "No space");
+
   await ownership.requireForDeletion(ARCHIVE);
   full.create = store.create;
+
   assertEquals((await ownership.requireForUpload(ARCHIVE)).claim.number, 4);
 });
 
@@ -112,6 +126,7 @@ Deno.test("on storage that overwrites, the cluster whose claim was replaced lose
       await primary.ownership.requireForUpload(ARCHIVE);
       await overwrite(claimKey(3));
     }
+
     await assertRejects(() => primary.ownership.requireForUpload(ARCHIVE), NotOwner);
     assertEquals(primary.state.archive?.closedBy, "lost_claim");
   }

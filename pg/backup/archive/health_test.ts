@@ -1,3 +1,5 @@
+// Tests the summary of the backups' health. `assertWording()` compares its texts with snapshots.
+
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/errors.ts";
 import {
@@ -24,9 +26,10 @@ function textsOf(health: BackupHealth | null): string {
   return present(health, "the health").problems.map(({ code, text }) => `${code}: ${text}`).join("\n");
 }
 
-Deno.test("backupHealthOf() says how far a restore reaches", async (t) => {
-  const backups = sampleArchive().backups.map((one) => ({ ...one, isTested: true }));
+Deno.test("backupHealthOf() describes how far a restore can reach", async (t) => {
+  const backups = sampleArchive().backups.map((backup) => ({ ...backup, isTested: true }));
   const tested = healthOf(sampleArchive({ backups }));
+
   assertEquals(tested?.problems, []);
   await assertWording(t, {
     tested,
@@ -83,10 +86,12 @@ Deno.test("backupHealthOf() names each problem of the archive", async (t) => {
     ["old and untested", { tested: null, beganAtMs: backupDay(-14) }, true],
   ];
   const messages: Record<string, string> = {};
+
   for (const [name, archive, hasProblem] of cases) {
     messages[name] = textsOf(healthOf(sampleArchive(archive)));
     assertEquals(messages[name] !== "", hasProblem, name);
   }
+
   await assertWording(t, messages);
 });
 
@@ -99,16 +104,18 @@ Deno.test("backupHealthOf() says why no archive begins", async (t) => {
     ["only a removed node differs", { 2: own, 3: usableRepositoryReport("has left") }],
   ];
   const messages: Record<string, string> = {};
+
   for (const [name, others] of cases) messages[name] = textsOf(healthOf(null, { 1: own, ...others }));
+
   await assertWording(t, messages);
 });
 
-Deno.test("a problem has a code and a title that do not depend on the target's words", async (t) => {
+Deno.test("a problem's code and title do not depend on the repository's error message", async (t) => {
   const [{ code, title } = {}] = healthOf(sampleArchive({ trouble: "node 2: away" }))?.problems ?? [];
   assertEquals(code, "backup_upload");
   await assertWording(t, title);
 });
 
-Deno.test("backupHealthOf() does not call an archive restorable whose target can't be written", async (t) => {
+Deno.test("backupHealthOf() does not call an archive restorable if its repository can't be written", async (t) => {
   await assertWording(t, healthOf(sampleArchive({ trouble: "The target is empty" }))?.text);
 });

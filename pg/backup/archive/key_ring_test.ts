@@ -1,3 +1,5 @@
+// Tests the rotation of backup encryption keys. A ring is written as one letter per key, with the active key last.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import {
@@ -29,7 +31,7 @@ function keysOf(ids: string): BackupKey[] {
   return [...ids].map((id) => ({ id, secret: id }));
 }
 
-function after(state: ArchiveState, command: ArchiveCommand): ArchiveState {
+function applyCommand(state: ArchiveState, command: ArchiveCommand): ArchiveState {
   return applyArchiveCommand(state, command, ENTRY).state;
 }
 
@@ -37,7 +39,7 @@ function problemsOf(state: ArchiveState): string {
   return String(backupHealthOf(state, [1, 2], backupDay(1), (id) => `node ${id}`)?.problems.map(({ text }) => text));
 }
 
-Deno.test("withKeys() drops no key, and never goes back to an old one", () => {
+Deno.test("withKeys() drops no key, and never reactivates an old one", () => {
   const cases = [
     ["", "ab", false, "ab"],
     ["a", "b", false, "ba"],
@@ -46,33 +48,40 @@ Deno.test("withKeys() drops no key, and never goes back to an old one", () => {
     ["ab", "a", true, "ab"],
     ["bc", "ab", true, "abc"],
   ] as const;
-  for (const [ring, keys, replaces, want] of cases) {
-    assertEquals(withKeys(keysOf(ring), keysOf(keys), { replaces }), keysOf(want));
+
+  for (const [ring, keys, replaces, expected] of cases) {
+    assertEquals(withKeys(keysOf(ring), keysOf(keys), { replaces }), keysOf(expected));
   }
 });
 
-Deno.test("a new key ends the job, and a full backup is made before any test", async (t) => {
+Deno.test("a key rotation aborts the running job, and requires a full backup before any test restore", async (t) => {
   const busy = sampleArchive({ jobs: [sampleBackupJob("full")] });
-  assertEquals(after({ ...STATE, archive: busy }, ROTATE).archive?.garbage, ["j"]);
-  const state = after(STATE, ROTATE);
+  assertEquals(applyCommand({ ...STATE, archive: busy }, ROTATE).archive?.garbage, ["j"]);
+
+  const state = applyCommand(STATE, ROTATE);
   assertEquals(dueBackupTask(present(state.archive, "an archive"), SAMPLE_BACKUP_POLICY, backupDay(0.5)), {
     kind: "full",
     name: null,
   });
   await assertWording(t, problemsOf(state));
+
   const task = { kind: "test", backup: "0" } as const;
   const { result } = applyArchiveCommand(state, { type: "request", task, atMs: 1 }, ENTRY);
+
   assert(result.kind === "refused");
   await assertWording(t, result.why);
 });
 
 Deno.test("health warns of encryption until a copy of all keys is confirmed", () => {
   assertEquals(problemsOf(STATE), "");
-  const report = { ...usableRepositoryReport(), encrypts: true };
+
+  const report = { ...usableTarget(), encrypts: true };
   const confirm: ArchiveCommand = { type: "keys_kept", ids: ["a"] };
-  const asked = after(STATE, { type: "target", member: 2, report });
-  assertMatch(problemsOf(asked), /key confirm/);
-  const kept = after(asked, confirm);
-  assertEquals(problemsOf(kept), "");
-  assertMatch(problemsOf(after(after(kept, ROTATE), confirm)), /key confirm/);
+  const encrypting = applyCommand(STATE, { type: "target", member: 2, report });
+
+  assertMatch(problemsOf(encrypting), /key confirm/);
+
+  const confirmed = applyCommand(encrypting, confirm);
+  assertEquals(problemsOf(confirmed), "");
+  assertMatch(problemsOf(applyCommand(applyCommand(confirmed, ROTATE), confirm)), /key confirm/);
 });

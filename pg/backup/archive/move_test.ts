@@ -1,3 +1,6 @@
+// Tests the move of an archive to a copy of its repository. Numbered claims in the repository show which cluster owns
+// the archive (R50).
+
 import { assertEquals } from "@std/assert";
 import {
   addSampleBackup,
@@ -18,6 +21,7 @@ const ARCHIVE = sampleArchive({
   expiredClaims: 3,
 });
 
+/** A copy of the repository with the backups of these days and these claims. */
 async function copyWith(days: readonly number[], claims: readonly number[]): Promise<ObjectStore> {
   const copy = createMemoryStore();
   for (const day of days) await addSampleBackup(copy, ARCHIVE, sampleBackup(day));
@@ -30,6 +34,7 @@ Deno.test("a cluster holds its claim in an outdated copy, and a snapshot of the 
   const copy = await copyWith([0, 1], [2]);
   assertEquals(await prepareMove(copy, ARCHIVE), { garbage: ["0"], expiredClaims: 1 });
   assertEquals(await checkClaim(copy, ARCHIVE.claim), "held");
+
   for (const number of [2, 3, 4, 5]) assertEquals(await checkClaim(copy, { number, nonce: "earlier" }), "lost");
 });
 
@@ -37,6 +42,7 @@ Deno.test("a move does not take an archive from a cluster that has the same or a
   for (const claims of [[4, 5, 6], [20, 21]]) {
     const copy = await copyWith([1], claims);
     await prepareMove(copy, ARCHIVE);
+
     assertEquals([await checkClaim(copy, ARCHIVE.claim), await listClaims(copy)], ["lost", claims]);
   }
 });
@@ -44,6 +50,7 @@ Deno.test("a move does not take an archive from a cluster that has the same or a
 Deno.test("a copy that cannot restore the oldest retained backup is left untouched", async () => {
   const incomplete = await copyWith([0, 1], [2]);
   await incomplete.remove(backupKeys("1").part(0));
+
   for (const copy of [await copyWith([0], [2]), await copyWith([], [2]), incomplete]) {
     assertEquals([await prepareMove(copy, ARCHIVE), await listClaims(copy)], [null, [2]]);
   }

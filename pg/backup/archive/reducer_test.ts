@@ -1,3 +1,8 @@
+// Tests the Raft commands that change the state of the WAL archive. The sample archive has the ID "a" and the backup
+// "0", and epoch 2 is open.
+//
+// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { sampleArchive, sampleBackup, sampleBackupJob } from "../../../tests/kits/pg/archive/archive_kit.ts";
@@ -8,7 +13,7 @@ import { type ArchiveCommand, type ArchiveState, NO_ARCHIVE, type WalArchive } f
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a refused archive command says why, and changes nothing", async (t) => {
+Deno.test("a refused archive command gives a reason, and changes nothing", async (t) => {
   const to = { timeline: 2, folder: "", lsn: 5000, atMs: 1 };
   const advance = { type: "advance", epoch: 2, archive: "a", to } as const;
   const finish = (day: number): ArchiveCommand => ({
@@ -60,17 +65,21 @@ Deno.test("a refused archive command says why, and changes nothing", async (t) =
     ["delete the newest restorable backup", { backups, gaps }, remove("2")],
   ];
   const messages: Record<string, string> = {};
+
   for (const [name, archive, command] of cases) {
     const before = { ...NO_ARCHIVE, archive: archive && sampleArchive(archive) };
     const { state, result } = applyArchiveCommand(before, command, { index: 9, openEpoch: 2 });
+
     assert(result.kind === "refused", name);
     assert(state === before, name);
+
     messages[name] = result.why;
   }
+
   await assertWording(t, messages);
 });
 
-function applied(archive: Partial<WalArchive>, command: ArchiveCommand): WalArchive {
+function archiveAfter(archive: Partial<WalArchive>, command: ArchiveCommand): WalArchive {
   const before = { ...NO_ARCHIVE, archive: sampleArchive(archive) };
   return present(applyArchiveCommand(before, command, { index: 9, openEpoch: 2 }).state.archive, "an archive");
 }
@@ -82,28 +91,34 @@ Deno.test("a failed test restore marks a backup only on evidence of damage", () 
     [{ ...fail, fault: { damaged: [] } }, true, false],
     [{ ...fail, fault: { damaged: ["0"] } }, true, true],
   ];
-  for (const [command, ...want] of cases) {
-    const archive = applied({ jobs: [sampleBackupJob("test")] }, command);
-    assertEquals([archive.jobs[0]?.hasFailedRestore === true, parentForIncremental(archive, 1) === null], want);
+
+  for (const [command, ...expected] of cases) {
+    const archive = archiveAfter({ jobs: [sampleBackupJob("test")] }, command);
+    assertEquals([archive.jobs[0]?.hasFailedRestore === true, parentForIncremental(archive, 1) === null], expected);
   }
 });
 
-Deno.test("a recovery or a lost claim closes the archive, and like a new epoch fails a waiting backup", () => {
+Deno.test("a recovery or a lost claim closes the archive, and both they and a new epoch fail a waiting backup", () => {
   const { history, backups } = sampleArchive();
   const cases: [ArchiveCommand, epoch: number, WalArchive["closedBy"]][] = [
     [{ type: "recover" }, 0, "recovery"],
     [{ type: "claim_lost", epoch: 2, archive: "a", number: 2 }, 0, "lost_claim"],
     [{ type: "resume", epoch: 2, history }, 2, null],
   ];
-  for (const [command, ...want] of cases) {
-    const after = applied({ epoch: 1, jobs: [{ ...sampleBackupJob("full"), state: "waiting", epoch: 1 }] }, command);
-    assertEquals([after.epoch, after.closedBy, after.jobs[0]?.state, after.backups], [...want, "failed", backups]);
+
+  for (const [command, ...expected] of cases) {
+    const after = archiveAfter(
+      { epoch: 1, jobs: [{ ...sampleBackupJob("full"), state: "waiting", epoch: 1 }] },
+      command,
+    );
+    assertEquals([after.epoch, after.closedBy, after.jobs[0]?.state, after.backups], [...expected, "failed", backups]);
   }
 });
 
 Deno.test("a move fails the active job, discards the last audit and test, and deletes no listed backup", () => {
   const move = { type: "move", epoch: 2, archive: "a", atMs: 1, target: "/new", expiredClaims: 0 } as const;
-  const after = applied({ jobs: [sampleBackupJob("test")] }, { ...move, garbage: ["-1", "0"] });
+  const after = archiveAfter({ jobs: [sampleBackupJob("test")] }, { ...move, garbage: ["-1", "0"] });
+
   assertEquals(
     [after.target, after.movedAtClaim, after.jobs[0]?.state, after.auditedAtMs, after.tested, after.garbage],
     ["/new", 3, "failed", null, null, ["-1"]],
@@ -111,8 +126,11 @@ Deno.test("a move fails the active job, discards the last audit and test, and de
 });
 
 Deno.test("a new primary keeps a backup that was requested in its own epoch", () => {
-  const requested = applied({ epoch: 1 }, { type: "request", atMs: 1, task: { kind: "full", name: null } });
-  assertEquals(applied(requested, { type: "resume", epoch: 2, history: requested.history }).jobs[0]?.state, "waiting");
+  const requested = archiveAfter({ epoch: 1 }, { type: "request", atMs: 1, task: { kind: "full", name: null } });
+  assertEquals(
+    archiveAfter(requested, { type: "resume", epoch: 2, history: requested.history }).jobs[0]?.state,
+    "waiting",
+  );
 });
 
 Deno.test("only an archive that an upgrade has left can expire, and not with a kept backup", () => {
@@ -137,11 +155,13 @@ Deno.test("only an archive that an upgrade has left can expire, and not with a k
     ["no longer kept", [keep(true), end, begin("m"), keep(false), expire], ["a expired"]],
     ["removed", [end, begin("m"), expire, { ...expire, type: "forget" }], []],
   ];
-  for (const [name, commands, want] of cases) {
+
+  for (const [name, commands, expected] of cases) {
     const { former } = commands.reduce<ArchiveState>(
       (state, command) => applyArchiveCommand(state, command, { index: 9, openEpoch: 2 }).state,
       { ...NO_ARCHIVE, archive: sampleArchive() },
     );
-    assertEquals(former.map(({ id, isExpired }) => isExpired ? `${id} expired` : id), want, name);
+
+    assertEquals(former.map(({ id, isExpired }) => isExpired ? `${id} expired` : id), expected, name);
   }
 });

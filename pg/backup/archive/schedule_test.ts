@@ -1,3 +1,6 @@
+// Tests the schedule and the retention of backups. Times are days since a Sunday's backup, and a backup's ID is its
+// day. The sample policy keeps two full backups and 14 days.
+
 import { assertEquals } from "@std/assert";
 import { numbersBetween, present } from "../../../base/mod.ts";
 import {
@@ -22,7 +25,7 @@ Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () 
   const failed = { jobs: [sampleBackupJob("full", backupDay(1))] };
   const badTest = { jobs: [sampleBackupJob("test", backupDay(0))], tested: null };
   const slow = [sampleBackup(6, { endedAtMs: backupDay(7) })];
-  const cases: [string, Partial<WalArchive>, number, string | null][] = [
+  const cases: [name: string, archive: Partial<WalArchive>, day: number, dueTask: string | null][] = [
     ["no backup", { backups: [] }, 0, "full"],
     ["before the start time", {}, 0.999, null],
     ["at the start time", {}, 1, "incremental"],
@@ -48,12 +51,17 @@ Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () 
     ["WAL is damaged", { damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "" }] }, 0.5, "full"],
     ["a clock ran ahead", { backups: [sampleBackup(30)] }, 1, "full"],
   ];
-  for (const [name, archive, day, want] of cases) {
+
+  for (const [name, archive, day, expected] of cases) {
     const task = dueBackupTask(sampleArchive(archive), POLICY, backupDay(day));
-    assertEquals(task?.kind ?? null, want, name);
+    assertEquals(task?.kind ?? null, expected, name);
   }
+});
+
+Deno.test("dueBackupTask() without a schedule takes only the first backup after a recovery", () => {
   const never = { ...POLICY, intervalMs: 0, testIntervalMs: 0 };
   assertEquals(dueBackupTask(sampleArchive(), never, backupDay(30)), null);
+
   const recovered = sampleArchive({ backups: [], origin: { id: "z", closedBy: "recovery" } });
   assertEquals(dueBackupTask(recovered, never, backupDay(30))?.kind, "full");
 });
@@ -64,13 +72,18 @@ function confirmedOn(day: number, archive: WalArchive): WalArchive {
   return { ...archive, backups: [...archive.backups, ...later] };
 }
 
+/** A full backup for each of the days. */
+function full(...days: number[]): BaseBackup[] {
+  return days.map((day) => sampleBackup(day));
+}
+
+/** The IDs that expire on day 30, preceded by "trim" if they only lose their WAL. */
 function expiryOf(backups: BaseBackup[], policy: BackupPolicy): string[] {
   const change = dueExpiry(confirmedOn(30, sampleArchive({ backups })), policy, backupDay(30));
   return change && "ids" in change ? [...change.type === "trim" ? ["trim"] : [], ...change.ids] : [];
 }
 
-Deno.test("dueExpiry() keeps what the age, the number, a child, a test or an operator needs", () => {
-  const full = (...days: number[]): BaseBackup[] => days.map((day) => sampleBackup(day));
+Deno.test("dueExpiry() keeps backups by age and number, and those that are parents, last tested or marked as kept", () => {
   const child = sampleBackup(2, { parent: "1" });
   const abandoned = sampleBackup(2, { isAbandoned: true });
   const cases: [string, BaseBackup[], string[]][] = [
@@ -93,9 +106,13 @@ Deno.test("dueExpiry() keeps what the age, the number, a child, a test or an ope
     ],
     ["a kept one has its parent", [...full(1), { ...child, isKept: true }, ...full(3, 4)], ["trim", "1", "2"]],
   ];
-  for (const [name, backups, want] of cases) {
-    assertEquals(expiryOf(backups, POLICY), want, name);
+
+  for (const [name, backups, expected] of cases) {
+    assertEquals(expiryOf(backups, POLICY), expected, name);
   }
+});
+
+Deno.test("dueExpiry() keeps the first backup of each recent month", () => {
   // Day 30 is in February.
   assertEquals(expiryOf(full(-40, -30, -20, 0, 1, 2, 3), { ...POLICY, keepMonthly: 3 }), ["-40", "-20", "1"]);
 });
@@ -104,6 +121,7 @@ Deno.test("a monthly backup with a missing object stays, and so does the first i
   const backups = [-20, -15, -10, 20, 21].map((day) => sampleBackup(day));
   const archive = sampleArchive({ backups, missing: [{ kind: "backup", id: "-20", why: "" }] });
   const policy = { ...POLICY, keepForMs: 0, keepFull: 1, keepMonthly: 12 };
+
   assertEquals(dueExpiry(archive, policy, backupDay(22)), { type: "delete", ids: ["-10"] });
 });
 
@@ -136,6 +154,7 @@ Deno.test("a clock that is wrong during one backup expires no backup early, and 
       );
       assertEquals(required.filter((day) => !ids.includes(String(day))), [], `${errorDays} days off, on day ${today}`);
     }
+
     // The wrong date may pass for another month, which retains that backup and the next.
     const old = retained.at(-1)?.map(Number).filter((day) => day < 90 && day !== 70 && day !== 71);
     assertEquals(old, firstOfMonths, `${errorDays} days off`);
@@ -145,26 +164,35 @@ Deno.test("a clock that is wrong during one backup expires no backup early, and 
 Deno.test("a clock that is ahead during one backup does not expire the archive from before an upgrade", () => {
   const backups = [sampleBackup(2), sampleBackup(3), sampleBackup(730)];
   const state = { ...NO_ARCHIVE, archive: sampleArchive({ id: "b", major: 18, backups }), former: [sampleArchive()] };
+
   assertEquals(dueFormerArchive(state, POLICY, backupDay(730)), null);
 });
 
-Deno.test("commonBackupPolicy() takes the most careful settings of the members", () => {
+Deno.test("commonBackupPolicy() takes the safest settings of the members", () => {
   const targets = {
     1: usableRepositoryReport("m", { intervalMs: 0, keepFull: 5 }),
     2: usableRepositoryReport("m", { testIntervalMs: 9, keepForMs: 1 }),
     3: usableRepositoryReport("m", { keepFull: 99 }),
   };
   const state = { ...NO_ARCHIVE, targets };
+
   assertEquals(commonBackupPolicy(state, [1, 2]), { ...POLICY, keepFull: 5, testIntervalMs: 9 });
   assertEquals(commonBackupPolicy(state, [4]), null);
 });
 
-Deno.test("dueFormerArchive() waits until the new archive serves the whole policy", () => {
+Deno.test("dueFormerArchive() expires a former archive only when the new one satisfies the whole policy", () => {
   const backups = [sampleBackup(2, { isTested: true }), sampleBackup(7)];
   const untested = { backups: [sampleBackup(2), sampleBackup(7)] };
   const tested = { backups: [sampleBackup(0, { isTested: true })] };
   const gaps = [{ fromLsn: 300, toLsn: 310, afterMs: 0, why: "" }];
-  const cases: [string, Partial<WalArchive>, Partial<WalArchive>, Partial<BackupPolicy>, number, boolean][] = [
+  const cases: [
+    name: string,
+    former: Partial<WalArchive>,
+    current: Partial<WalArchive>,
+    policy: Partial<BackupPolicy>,
+    day: number,
+    isDue: boolean,
+  ][] = [
     ["the window has passed it", {}, {}, {}, 16.1, true],
     ["the window begins before the first new backup", {}, {}, {}, 15.9, false],
     [
@@ -186,9 +214,11 @@ Deno.test("dueFormerArchive() waits until the new archive serves the whole polic
     ["before an upgrade that was rolled back", {}, { major: 15 }, {}, 99, false],
     ["abandoned by a rollback", { major: 18 }, { major: 15 }, {}, 99, false],
   ];
+
   for (const [name, old, next, policy, day, isDue] of cases) {
     const archive = confirmedOn(day, sampleArchive({ id: "b", major: 18, backups, ...next }));
     const state = { ...NO_ARCHIVE, archive, former: [sampleArchive(old)] };
+
     assertEquals(dueFormerArchive(state, { ...POLICY, ...policy }, backupDay(day))?.id, isDue ? "a" : undefined, name);
   }
 });
@@ -197,8 +227,10 @@ Deno.test("after a WAL gap, all but the newest restorable and the newest tested 
   const backups = [0, 1, 2, 3].map((day) => sampleBackup(day, { isTested: day < 2 }));
   const archive = sampleArchive({ backups, gaps: [{ fromLsn: 500, toLsn: 600, afterMs: 0, why: "" }] });
   const reasons = backups.map(({ id }) => whyNotDelete(archive, [id]));
+
   assertEquals(reasons.map((reason) => reason === null), [true, false, true, false]);
   await assertWording(t, reasons);
+
   const policy = { ...POLICY, keepForMs: 0, keepFull: 1 };
   assertEquals(dueExpiry(archive, policy, backupDay(30)), { type: "delete", ids: ["0", "2"] });
 });
@@ -211,8 +243,9 @@ Deno.test("the parent of an incremental backup is the newest backup, if it is in
     [{ hasOldKey: true }, null],
     [{ isAbandoned: true }, "0"],
   ];
-  for (const [newest, want] of cases) {
+
+  for (const [newest, expected] of cases) {
     const archive = sampleArchive({ backups: [sampleBackup(0), sampleBackup(1, newest)] });
-    assertEquals(parentForIncremental(archive, 1)?.id ?? null, want, JSON.stringify(newest));
+    assertEquals(parentForIncremental(archive, 1)?.id ?? null, expected, JSON.stringify(newest));
   }
 });

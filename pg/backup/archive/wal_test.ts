@@ -1,3 +1,6 @@
+// Tests reading and auditing archived WAL from which objects are missing. Ranges such as "0-3 4-8" are the readable
+// segments.
+
 import { assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { addSampleBackup, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
@@ -37,7 +40,7 @@ async function segmentRanges(store: ObjectStore): Promise<string> {
   return stretches.map(({ startLsn, endLsn }) => `${startLsn / SEGMENT}-${endLsn / SEGMENT}`).join(" ");
 }
 
-Deno.test("an unfinished upload ends the archive, while lost WAL leaves a hole", async () => {
+Deno.test("an unfinished upload ends the archive, while a lost segment leaves a hole", async () => {
   const cases: [string, segments: number, absent: number[], string][] = [
     ["complete", 8, [], "0-8"],
     ["first of the last round", 8, [4], "0-4"],
@@ -47,8 +50,9 @@ Deno.test("an unfinished upload ends the archive, while lost WAL leaves a hole",
     ["before a partial segment", 6.5, [5], "0-5 6-6.5"],
     ["both", 8, [1, 5], "0-1 2-5"],
   ];
-  for (const [name, segments, absent, want] of cases) {
-    assertEquals(await segmentRanges((await archiveWith(segments, absent)).store), want, name);
+
+  for (const [name, segments, absent, expected] of cases) {
+    assertEquals(await segmentRanges((await archiveWith(segments, absent)).store), expected, name);
   }
 });
 
@@ -56,6 +60,7 @@ Deno.test("the loss of any one index entry hides no WAL, and an audit restores b
   for (const key of await listKeys((await archiveWith(20)).store, WAL_INDEX)) {
     const { store, archive } = await archiveWith(20);
     await store.remove(key);
+
     assertEquals(await segmentRanges(store), "0-20", key);
     assertEquals((await auditArchive(store, archive, readNothing, "quick")).missing, [], key);
     assertEquals((await store.list(WAL_INDEX)).filter((name) => name.includes(".")).length, 6, key);
@@ -63,10 +68,19 @@ Deno.test("the loss of any one index entry hides no WAL, and an audit restores b
 });
 
 Deno.test("an audit reports a folder without index entries, or restores them for the current folder", async () => {
-  for (const [at, before, after, defects] of [[1, "0-8 16-20", "0-8 16-20", 1], [2, "0-16", "0-20", 0]] as const) {
+  const cases: [folderIndex: number, before: string, after: string, defects: number][] = [
+    [1, "0-8 16-20", "0-8 16-20", 1],
+    [2, "0-16", "0-20", 0],
+  ];
+
+  for (
+    const [folderIndex, before, after, defects] of cases
+  ) {
     const { store, archive } = await archiveWith(20);
-    for (const key of present((await listWalFolders(store))[at], "a folder").entries) await store.remove(key);
+    for (const key of present((await listWalFolders(store))[folderIndex], "a folder").entries) await store.remove(key);
+
     assertEquals(await segmentRanges(store), before);
+
     const { missing } = await auditArchive(store, archive, readNothing, "quick");
     assertEquals([await segmentRanges(store), missing.length], [after, defects]);
   }
@@ -75,10 +89,13 @@ Deno.test("an audit reports a folder without index entries, or restores them for
 Deno.test("a lost object in a summarised folder fails the read, and a full audit finds it", async (t) => {
   const { store, archive } = await archiveWith(20, [3]);
   const read = async () => await (await openArchivedWal(store, EMPTY.history, SEGMENT)).readSegment(3, 4 * SEGMENT);
+
   await assertWording(t, (await assertRejects(read, ArchiveDamage)).message);
   assertEquals((await auditArchive(store, archive, readNothing, "quick")).missing, []);
+
   const { missing } = await auditArchive(store, archive, readNothing, "full");
   await assertWording(t, missing.map(({ why }) => why));
+
   const known = { ...archive, missing };
   assertEquals((await auditArchive(store, known, readNothing, "quick")).missing, missing);
   assertEquals((await auditArchive(store, known, readWal, "quick")).missing, []);
@@ -94,6 +111,7 @@ Deno.test("the end time of an object that was listed but cannot be read is not a
   const [folder] = await listWalFolders(store);
   const keys = await listKeys(store, `wal/${folder?.name}`);
   await store.remove(present(keys.at(-1), "the last segment"));
+
   await assertRejects(() => authenticateEndTime(stretch), ArchiveDamage);
 });
 
@@ -106,12 +124,14 @@ Deno.test("an excerpt has the WAL from its start to its end or a gap, in whole o
     ["after an unfinished upload", [20], 21, 23, ""],
     ["beyond the archive", [], 23, 30, ""],
   ];
-  for (const [name, absent, start, end, want] of cases) {
+
+  for (const [name, absent, start, end, expected] of cases) {
     const { store } = await archiveWith(23, absent);
     const span = { startLsn: start * SEGMENT, endLsn: end * SEGMENT };
     const { ranges, histories } = await listWalExcerpt(store, EMPTY.history, span);
     const { stretches } = archivedWalOf(store, { ranges, histories: new Map(histories) }, EMPTY.history, SEGMENT);
-    const got = stretches.map(({ startLsn, endLsn }) => `${startLsn / SEGMENT}-${endLsn / SEGMENT}`).join(" ");
-    assertEquals(got, want, name);
+    const actual = stretches.map(({ startLsn, endLsn }) => `${startLsn / SEGMENT}-${endLsn / SEGMENT}`).join(" ");
+
+    assertEquals(actual, expected, name);
   }
 });

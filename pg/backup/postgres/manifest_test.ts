@@ -19,7 +19,7 @@ const MANIFEST: BackupManifest = {
   parts: 1,
 };
 
-Deno.test("a manifest or its copy must be the catalog's, and have the right shape", async (t) => {
+Deno.test("readManifest() falls back to the second copy, and rejects a wrong digest or a malformed manifest", async (t) => {
   const stored = new Map<string, Uint8Array<ArrayBuffer>>();
   const store: ObjectStore = {
     create(key, bytes): Promise<"created"> {
@@ -31,13 +31,18 @@ Deno.test("a manifest or its copy must be the catalog's, and have the right shap
     remove: () => Promise.resolve(),
   };
   const read = (manifestDigest: string): Promise<BackupManifest> => readManifest(store, { id: "1", manifestDigest });
-  const good = await createManifest(store, "1", MANIFEST);
-  assertEquals(await read(good), MANIFEST);
+  const validDigest = await createManifest(store, "1", MANIFEST);
+
+  assertEquals(await read(validDigest), MANIFEST);
+
+  // The first copy is damaged, and then missing.
   stored.set("base/1/manifest", Uint8Array.of(1));
-  assertEquals(await read(good), MANIFEST);
+  assertEquals(await read(validDigest), MANIFEST);
+
   stored.delete("base/1/manifest");
-  assertEquals(await read(good), MANIFEST);
-  const other = await createManifest(store, "1", { ...MANIFEST, parts: -1 });
-  await assertWording(t, (await assertRejects(() => read(good), Error)).message);
-  await assertWording(t, (await assertRejects(() => read(other), Error)).message);
+  assertEquals(await read(validDigest), MANIFEST);
+
+  const malformedDigest = await createManifest(store, "1", { ...MANIFEST, parts: -1 });
+  await assertWording(t, (await assertRejects(() => read(validDigest), Error)).message);
+  await assertWording(t, (await assertRejects(() => read(malformedDigest), Error)).message);
 });

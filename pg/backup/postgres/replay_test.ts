@@ -43,7 +43,7 @@ Deno.test("a replay reports that its startup process was killed", async () => {
   assertEquals(await replayWith(script), "ProcessKilled");
 });
 
-Deno.test("a replay reports a kill after the promotion, and not the connection that it has failed", async () => {
+Deno.test("a replay that is killed after the promotion reports the kill, not the failed connection", async () => {
   assertEquals(await replayWith("echo ready >postmaster.pid; kill -KILL $$"), "ProcessKilled");
 });
 

@@ -6,7 +6,7 @@ import { withRetries } from "./retries.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a call waits for a target that is away, but not for ever, and not for a refusal", async (t) => {
+Deno.test("withRetries() retries an unavailable repository for a limited time, and no other error", async (t) => {
   let nowMs = 0;
   const clock: Clock = {
     nowMs: () => nowMs,
@@ -16,6 +16,8 @@ Deno.test("a call waits for a target that is away, but not for ever, and not for
       return { cancel: () => {} };
     },
   };
+
+  // Lists a repository that fails with `error` for the first `forMs` of fake time.
   const list = (error: Error, forMs: number): Promise<string[]> => {
     nowMs = 0;
     const call = <T>(value: T): Promise<T> => nowMs < forMs ? Promise.reject(error) : Promise.resolve(value);
@@ -27,6 +29,7 @@ Deno.test("a call waits for a target that is away, but not for ever, and not for
     };
     return withRetries(store, { signal: new AbortController().signal, onProgress: () => {} }, clock).list("");
   };
+
   assertEquals(await list(new RepositoryUnavailable("No answer"), 600_000), ["a"]);
   await assertWording(
     t,

@@ -1,3 +1,6 @@
+// Tests that an interrupted restore resumes. The fake repository records its reads, and fails once for each key in
+// `away`.
+
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
@@ -28,7 +31,7 @@ const LAYOUT = {
 };
 
 /** A full backup of two files, and an incremental in which one has changed and shrunk, and the other is gone. */
-async function makeChain(): Promise<
+async function createChain(): Promise<
   { plan: RestorePlan; manifest: BackupManifest; reads: string[]; away: Set<string> }
 > {
   const objects = new Map<string, Bytes>();
@@ -64,11 +67,11 @@ async function makeChain(): Promise<
   return { plan: { store, chain } as unknown as RestorePlan, manifest, reads, away };
 }
 
-Deno.test("an unpacking goes on where it stopped, and only with its own files", async (t) => {
+Deno.test("unpackBackup() resumes where it was interrupted, but only with its own files", async (t) => {
   const root = await Deno.makeTempDir();
   await using stack = new AsyncDisposableStack();
   stack.defer(() => Deno.remove(root, { recursive: true }));
-  const { plan, manifest, reads, away } = await makeChain();
+  const { plan, manifest, reads, away } = await createChain();
   const unpack = (dataDir: string, files = manifest.files): Promise<void> =>
     unpackBackup(plan, { ...manifest, files }, {
       binaries: { major: 18 } as Binaries,
@@ -77,14 +80,19 @@ Deno.test("an unpacking goes on where it stopped, and only with its own files", 
       signal: new AbortController().signal,
       onProgress: () => {},
     });
+
+  // Interrupts a restore into a new directory at the object `key`.
   const stopAt = async (key: string): Promise<string> => {
     const dataDir = join(root, crypto.randomUUID());
     away.add(key);
+
     await assertRejects(() => unpack(dataDir), RepositoryUnavailable);
+
     reads.length = 0;
     return dataDir;
   };
   const keys = [0, 1, 2].map(backupKeys("1").part).concat([0, 1].map(backupKeys("2").part));
+
   for (const [count, key] of [...keys.entries()].slice(1)) {
     await t.step(`at ${key}`, async () => {
       const dataDir = await stopAt(key);
@@ -97,21 +105,26 @@ Deno.test("an unpacking goes on where it stopped, and only with its own files", 
       assertEquals(await countUnpacked(plan, dataDir), 0);
     });
   }
+
   await t.step("at the empty files, of which there may be a million", async () => {
     const dataDir = await stopAt(backupKeys("2").part(1));
     const files = [...manifest.files, { path: "base/empty", bytes: 0 }];
-    const obstacle = join(dataDir, "base/empty");
-    await Deno.mkdir(obstacle);
+    const blocker = join(dataDir, "base/empty");
+    await Deno.mkdir(blocker);
+
     await assertRejects(() => unpack(dataDir, files), Error, "directory");
-    await Deno.remove(obstacle);
+
+    await Deno.remove(blocker);
     reads.length = 0;
     await unpack(dataDir, files);
+
     assertEquals(reads, keys.slice(-1));
     assertEquals(await Deno.readTextFile(join(dataDir, "base/a")), "AbcDe");
   });
   await t.step("a file that was removed meanwhile is noticed", async () => {
     const dataDir = await stopAt(backupKeys("2").part(1));
     await Deno.remove(join(dataDir, "base/a"));
+
     await assertRejects(() => unpack(dataDir), Error, "was modified after the restore was interrupted");
     assertEquals(await countUnpacked(plan, dataDir), 0);
   });
