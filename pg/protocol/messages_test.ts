@@ -2,6 +2,7 @@ import { assertEquals } from "@std/assert";
 import { encodeSslRequest, errorResponse } from "./messages.ts";
 
 Deno.test("encodeSslRequest() writes the length and the request code", () => {
+  // Length 8, then the code 80877103.
   assertEquals([...encodeSslRequest()], [0, 0, 0, 8, 4, 210, 22, 47]);
 });
 

@@ -1,3 +1,6 @@
+// Tests that a client cannot bypass pg_hba.conf through the router: the server sees the router's address, and may apply
+// a weaker rule than the client's own. "md5 but trust" means that the client's rule is md5 and the router's is trust.
+
 import { assertEquals } from "@std/assert";
 import { ipBytes, present } from "../../base/mod.ts";
 import { findEncryptedHbaBypass, findHbaBypass, fitsClientRule } from "./proxied_login.ts";
@@ -7,12 +10,16 @@ import { parseHba } from "./hba.ts";
 /** The router's node, as the server sees it. */
 const NODE = "10.0.0.2";
 
+/** The code with which a server admits a client without asking for a password. */
+const AUTHENTICATION_OK = 0;
+
 function originOf(host: string, isSame: HbaMatch = "no"): HbaOrigin {
   const address = present(ipBytes(host), "an address");
   return { address, isSameHost: isSame, isSameNet: isSame };
 }
 
-interface Trial {
+/** Overrides for the default connection: user "app" to database "shop" from 10.9.9.9, without encryption. */
+interface Connection {
   readonly from?: string;
   readonly seen?: string;
   readonly isSame?: HbaMatch;
@@ -22,25 +29,25 @@ interface Trial {
   readonly encryption?: "none" | "tls" | "gss";
 }
 
-function objectionOf(text: string, trial: Trial): string {
-  const { user = "app", database = "shop", isPhysical = false } = trial;
+function objectionOf(text: string, connection: Connection): string {
+  const { user = "app", database = "shop", isPhysical = false } = connection;
   const objection = findHbaBypass(parseHba(text), {
-    client: originOf(trial.from ?? "10.9.9.9"),
-    seen: originOf(trial.seen ?? NODE, trial.isSame),
-    encryption: trial.encryption ?? "none",
+    client: originOf(connection.from ?? "10.9.9.9"),
+    seen: originOf(connection.seen ?? NODE, connection.isSame),
+    encryption: connection.encryption ?? "none",
     login: { user, database, isPhysical },
     guarded: ["postgres", "members"],
   });
-  return wordsOf(objection);
+  return summarize(objection);
 }
 
-function wordsOf(objection: ReturnType<typeof findHbaBypass>): string {
+function summarize(objection: ReturnType<typeof findHbaBypass>): string {
   if (objection === null) return "fine";
   return objection.kind === "differs" ? `${objection.asked} but ${objection.seen}` : objection.kind;
 }
 
-/** The rules, who comes, and what is said of it. */
-const CASES: readonly (readonly [string, Trial, string])[] = [
+/** The content of pg_hba.conf, the connection, and the expected objection, or "fine" for none. */
+const CASES: readonly (readonly [string, Connection, string])[] = [
   ["host all all 0.0.0.0/0 scram-sha-256", {}, "fine"],
   ["host all all all scram-sha-256", {}, "fine"],
   ["host all all 10.0.0.2/32 trust", {}, "no_entry"],
@@ -68,7 +75,7 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
   ["host all all 10.9.0.0 255.255.0.0 trust", { seen: "10.9.0.1" }, "fine"],
   ["host all all 2001:db8::/32 md5", { from: "2001:db8::7", seen: "2001:db8:1::1" }, "fine"],
   ["host all all 2001:db8::/32 trust", { seen: "2001:db8:1::1" }, "no_entry"],
-  // What can't be known: names of hosts, and rules in other files.
+  // Rules that the router cannot evaluate: host names and included files.
   ["host all all .example.com md5\nhost all all all scram-sha-256", {}, "md5 but scram-sha-256"],
   ["include other.conf\nhost all all all scram-sha-256", {}, "unknown but unknown"],
   // The superuser.
@@ -108,22 +115,22 @@ const MATCHES: typeof CASES = [
   ["hostgssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "md5 but trust"],
   ["hostnogssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "fine"],
 ];
-const REST = "\nhost all all all md5\nhost replication all all md5";
+const FALLBACK_RULES = "\nhost all all all md5\nhost replication all all md5";
 
 for (
-  const [text, trial, expected] of [
+  const [text, connection, expected] of [
     ...CASES,
-    ...MATCHES.map(([text, trial, expected]) => [text + REST, trial, expected] as const),
+    ...MATCHES.map(([text, connection, expected]) => [text + FALLBACK_RULES, connection, expected] as const),
   ]
 ) {
-  const who = JSON.stringify(trial);
-  Deno.test(`findHbaBypass() checks a client against "${text}" ${who}`, () => {
-    assertEquals(objectionOf(text, trial), expected);
+  const label = JSON.stringify(connection);
+  Deno.test(`findHbaBypass() checks a client against "${text}" ${label}`, () => {
+    assertEquals(objectionOf(text, connection), expected);
   });
 }
 
 /** The same for a client whose login can't be read. */
-const HIDDEN: readonly (readonly [string, string])[] = [
+const ENCRYPTED_CASES: readonly (readonly [string, string])[] = [
   ["hostssl all all all scram-sha-256", "fine"],
   ["hostssl all all all trust", "trusted"],
   ["hostssl all all 127.0.0.1/32 trust\nhostssl all all all scram-sha-256", "fine"],
@@ -137,14 +144,15 @@ const HIDDEN: readonly (readonly [string, string])[] = [
   ["hostssl sameuser all 10.9.0.0/16 reject\nhostssl shop all all scram-sha-256", "rejected"],
 ];
 
-for (const [text, expected] of HIDDEN) {
+for (const [text, expected] of ENCRYPTED_CASES) {
   Deno.test(`findEncryptedHbaBypass() checks every login against "${text}"`, () => {
     const objection = findEncryptedHbaBypass(parseHba(text), {
       client: originOf("10.9.9.9"),
       seen: originOf(NODE),
       encryption: "tls",
     });
-    assertEquals(wordsOf(objection), expected);
+
+    assertEquals(summarize(objection), expected);
   });
 }
 
@@ -157,7 +165,7 @@ for (
     ["host all +staff 10.0.0.0/8 md5\nhost all all all trust", false],
   ] as const
 ) {
-  Deno.test(`a login without any proof ${fits ? "fits" : "may not fit"} the client's rule in "${text}"`, () => {
+  Deno.test(`a login without authentication ${fits ? "fits" : "may not fit"} the client's rule in "${text}"`, () => {
     const login = { user: "app", database: "shop", isPhysical: false };
     const proxied = {
       client: originOf("10.9.9.9"),
@@ -166,6 +174,7 @@ for (
       login,
       guarded: [],
     } as const;
-    assertEquals(fitsClientRule(parseHba(text), proxied, 0), fits);
+
+    assertEquals(fitsClientRule(parseHba(text), proxied, AUTHENTICATION_OK), fits);
   });
 }

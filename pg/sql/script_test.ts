@@ -1,3 +1,5 @@
+// Tests the SQL that installs pgraft's functions and views, as an extension or as a plain script.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { EXTENSION_VERSION } from "./definitions.ts";
 import { SQL_FUNCTIONS } from "./functions.ts";
@@ -10,8 +12,9 @@ Deno.test("the control file names the version of the script", () => {
   assertEquals(script?.name, `pgraft--${EXTENSION_VERSION}.sql`);
 });
 
-Deno.test("the extension replaces nothing, and plain SQL takes over all", () => {
+Deno.test("the extension never uses OR REPLACE, and the plain script always does", () => {
   for (const { text } of extensionFiles()) assert(!text.includes("OR REPLACE"));
+
   assertEquals([...plainSql().matchAll(/^CREATE (FUNCTION|VIEW) /gm)], []);
 });
 
@@ -32,22 +35,24 @@ Deno.test("every function in the schema pgraft has a fixed search_path", () => {
     text.startsWith("pgraft.") && !text.startsWith("pgraft._schema_version") &&
     !/SET search_path = pg_catalog, pg_temp/.test(text)
   );
+
   assertEquals(unpinned.map((text) => text.slice(0, 60)), []);
 });
 
-Deno.test("scripts are ASCII, which databases of all encodings take", () => {
+Deno.test("the scripts are ASCII, so that they load in every database encoding", () => {
   const texts = [plainSql(), ...extensionFiles().map(({ text }) => text)];
   for (const text of texts) assertEquals(text.match(/[^\n -~]/g), null);
 });
 
-Deno.test("no two functions have one signature, and no two views one name", () => {
+Deno.test("function signatures and view names are unique", () => {
   const signatures = SQL_FUNCTIONS.map(signatureOf);
   assertEquals(new Set(signatures).size, signatures.length);
+
   const views = SQL_VIEWS.map(({ schema, name }) => `${schema}.${name}`);
   assertEquals(new Set(views).size, views.length);
 });
 
-Deno.test("every row says what it is for", () => {
+Deno.test("every function and view has a description", () => {
   for (const { name, doc } of [...SQL_FUNCTIONS, ...SQL_VIEWS]) {
     assertMatch(doc, /^\S[^]*\.$/, name);
   }

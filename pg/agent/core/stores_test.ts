@@ -1,3 +1,6 @@
+// Tests the files in which an agent keeps its state across restarts. Pledges and incarnations are defined in the
+// glossary of docs/internals/rules.md.
+
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { EMPTY_DURABLE_STATE } from "../../policy/mod.ts";
@@ -17,9 +20,10 @@ async function withDirectory(run: (directory: string) => Promise<void>): Promise
   }
 }
 
-Deno.test("what an agent saves comes back, and nothing at first (R12)", async () => {
+Deno.test("the agent's durable state is empty at first, and is read back as saved (R12)", async () => {
   await withDirectory(async (directory) => {
     assertEquals(await loadDurableState(directory), EMPTY_DURABLE_STATE);
+
     const saved = {
       ...EMPTY_DURABLE_STATE,
       pledge: 7,
@@ -29,15 +33,19 @@ Deno.test("what an agent saves comes back, and nothing at first (R12)", async ()
       upstream: { id: 2, epoch: 6 },
     };
     await (await open(directory)).update(saved);
+
     assertEquals(await loadDurableState(directory), saved);
   });
 });
 
-Deno.test("a directory is pgraft's own once an agent has pledged, bootstrapped or cloned there", async () => {
-  const cases = [[{}, false], [{ pledge: 1 }, true], [{ incarnation: 5 }, true], [
-    { bootstrapAttempt: 1 },
-    true,
-  ]] as const;
+Deno.test("isManaged() is true once an agent has pledged, bootstrapped or cloned in the directory", async () => {
+  const cases = [
+    [{}, false],
+    [{ pledge: 1 }, true],
+    [{ incarnation: 5 }, true],
+    [{ bootstrapAttempt: 1 }, true],
+  ] as const;
+
   for (const [patch, expected] of cases) {
     await withDirectory(async (directory) => {
       await (await open(directory)).update(patch);
@@ -46,11 +54,12 @@ Deno.test("a directory is pgraft's own once an agent has pledged, bootstrapped o
   }
 });
 
-Deno.test("a node has one password of its own, in a file that only it can read", async () => {
+Deno.test("a node keeps its replication password in a file that only its owner can read", async () => {
   await withDirectory(async (directory) => {
-    const own = (await open(directory)).password;
-    assert(own.password.length >= 32 && !own.verifier.includes(own.password));
-    assertEquals((await open(directory)).password, own);
+    const credentials = (await open(directory)).password;
+    assert(credentials.password.length >= 32 && !credentials.verifier.includes(credentials.password));
+    assertEquals((await open(directory)).password, credentials);
+
     const { mode } = await Deno.stat(join(directory, "replication.json"));
     assertEquals((mode ?? 0) & 0o777, 0o600);
   });

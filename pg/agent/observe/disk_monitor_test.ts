@@ -7,7 +7,7 @@ import { DiskMonitor } from "./disk_monitor.ts";
 const FREE_BYTES = 100 * 1024 ** 3;
 
 /** A monitor that has taken one sample. */
-async function monitorOf(space: FreeSpace): Promise<DiskMonitor> {
+async function sampledMonitor(space: FreeSpace): Promise<DiskMonitor> {
   const stop = new AbortController();
   const ctx = {
     scope: { signal: stop.signal },
@@ -21,15 +21,15 @@ async function monitorOf(space: FreeSpace): Promise<DiskMonitor> {
 }
 
 Deno.test("a disk without inodes is full although it has free bytes", async () => {
-  const monitor = await monitorOf({ freeBytes: FREE_BYTES, freeInodes: 0 });
+  const monitor = await sampledMonitor({ freeBytes: FREE_BYTES, freeInodes: 0 });
 
   assertEquals(isDiskFull(monitor.latestFreeBytes), true);
   assertEquals(isDiskFull(monitor.lowestFreeBytes), true);
 });
 
 Deno.test("a standby that is about to run out of inodes does not offer to replace a full primary", async () => {
-  const almostFull = await monitorOf({ freeBytes: FREE_BYTES, freeInodes: 100 });
-  const uncounted = await monitorOf({ freeBytes: FREE_BYTES });
+  const almostFull = await sampledMonitor({ freeBytes: FREE_BYTES, freeInodes: 100 });
+  const uncounted = await sampledMonitor({ freeBytes: FREE_BYTES });
 
   assertEquals(isDiskFull(almostFull.latestFreeBytes), false);
   assertEquals(almostFull.hasSpace, false);
@@ -38,7 +38,7 @@ Deno.test("a standby that is about to run out of inodes does not offer to replac
 
 Deno.test("a standby whose WAL disk was created with few inodes offers to replace a full primary", async () => {
   // An empty ext4 of 1 GB with the usage type largefile.
-  const monitor = await monitorOf({ freeBytes: 1024 ** 3, freeInodes: 1013 });
+  const monitor = await sampledMonitor({ freeBytes: 1024 ** 3, freeInodes: 1013 });
 
   assertEquals(monitor.hasSpace, true);
 });

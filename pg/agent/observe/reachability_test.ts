@@ -1,3 +1,6 @@
+// Tests how a node pings the other nodes' PostgreSQL ports, and which it reports as unreachable. The fake context
+// advances time by one round at each `pause()`.
+
 import { setImmediate } from "node:timers/promises";
 import { assertEquals } from "@std/assert";
 import { Scope, systemClock } from "../../../base/mod.ts";
@@ -11,18 +14,18 @@ import { Reachability } from "./reachability.ts";
 /** Whether node 1 reports node 2 after some checks. Each is node 2's state, and whether its port answers. */
 async function isReportedAfter(checks: readonly (readonly [string, boolean])[], extraMs = 0): Promise<boolean> {
   const scope = new Scope();
-  let at = -1;
+  let check = -1;
   const reachability = new Reachability({
     scope,
     clock: systemClock(),
     get nowMs(): number {
-      return 5000 * at;
+      return 5000 * check;
     },
     options: { id: 1 },
     state: { ...EMPTY_STATE, members: new Map([1, 2].map((id) => [id, { id }])) },
-    pause: () => ++at === checks.length && scope.abort(),
-    ports: { reportOf: () => ({ state: checks[at]?.[0] }) },
-    machine: { ping: () => checks[at]?.[1] ? Promise.resolve() : Promise.reject(new Error("Refused")) },
+    pause: () => ++check === checks.length && scope.abort(),
+    ports: { reportOf: () => ({ state: checks[check]?.[0] }) },
+    machine: { ping: () => checks[check]?.[1] ? Promise.resolve() : Promise.reject(new Error("Refused")) },
   } as unknown as Context, { extraMs });
   await reachability.checkUntilStopped();
   return reachability.report().unreachable !== undefined;
@@ -36,16 +39,16 @@ Deno.test("a blocked standby stays reported during a failover until it answers, 
   assertEquals(await isReportedAfter([blocked, blocked, ["sealed", true]]), false);
 });
 
-Deno.test("a node that is short of processor time waits that much longer before it blames a standby's port", async () => {
+Deno.test("a node that is short of CPU time waits longer before it reports a standby as unreachable", async () => {
   const late = ["streaming", false] as const;
   assertEquals(await isReportedAfter([late, late], 5000), false);
   assertEquals(await isReportedAfter([late, late, late], 5000), true);
 });
 
-Deno.test("a connection is reported while the try of another standby still hangs", async () => {
+Deno.test("a successful ping is reported while the ping of another standby still hangs", async () => {
   const scope = new Scope();
   let rounds = 0;
-  let meanwhile = {};
+  let reportDuringPing = {};
   const reachability: Reachability = new Reachability({
     scope,
     clock: systemClock(),
@@ -58,15 +61,19 @@ Deno.test("a connection is reported while the try of another standby still hangs
       async ping({ id }: { readonly id: number }): Promise<void> {
         if (id === 2) return;
         await setImmediate();
-        meanwhile = reachability.report();
+        reportDuringPing = reachability.report();
       },
     },
   } as unknown as Context, { extraMs: 0 });
   await reachability.checkUntilStopped();
-  assertEquals(meanwhile, { connectedMs: { 2: 0 } });
+
+  assertEquals(reportDuringPing, { connectedMs: { 2: 0 } });
 });
 
-/** The report of a node after three rounds of pings, in which only the nodes in `reached` respond. Node 1 is the primary. */
+/**
+ * The report of a node after three rounds of pings, in which only the nodes in `reached` respond. Node 1 is the
+ * primary.
+ */
 async function reportOf(
   id: number,
   reached: readonly number[],
@@ -96,6 +103,7 @@ async function reportOf(
 Deno.test("a standby reports failing pings of the primary separately from those of other standbys", async () => {
   const others = [primaryReport(), report(3)];
   const blocked = await reportOf(2, [3], others);
+
   assertEquals([blocked.unreachablePrimary, blocked.unreachable], [1, undefined]);
   assertEquals((await reportOf(2, [1, 3], others)).unreachablePrimary, undefined);
 });
@@ -103,6 +111,7 @@ Deno.test("a standby reports failing pings of the primary separately from those 
 Deno.test("a node that reaches nobody blames no standby, unless no other node reaches them either", async () => {
   const isolated = { connectedMs: {}, unreachablePrimary: 1 };
   const stopped = { state: "stopped", connectedMs: {} } as const;
+  // Each row has the reporting node, the nodes that it reaches, the others' reports, and the nodes that it blames.
   const cases = [
     ["the standbys reach each other", 1, [], [report(2), report(3)], undefined],
     ["a standby reaches nobody", 2, [], [primaryReport(), report(3)], undefined],
@@ -112,6 +121,7 @@ Deno.test("a node that reaches nobody blames no standby, unless no other node re
     ["either of two hosts may be at fault", 1, [], [report(2, isolated)], [2]],
     ["the third node is stopped", 1, [], [report(2, isolated), report(3, stopped)], [2]],
   ] as const;
+
   for (const [name, id, reached, others, expected] of cases) {
     assertEquals((await reportOf(id, reached, others)).unreachable, expected, name);
   }

@@ -1,3 +1,7 @@
+// Tests how the agent observes a standby, with a fake PostgreSQL.
+//
+// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import type { OutsideView, ServerObservation } from "../../instance/mod.ts";
 import { grantedState } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -16,8 +20,9 @@ const OUTSIDE: OutsideView = {
   timeline: 1,
 };
 
-Deno.test("R19: an observation that a promotion overtakes does not show the new timeline on a standby", async () => {
+Deno.test("an observation that races with a promotion does not show the new timeline on a standby (R19)", async () => {
   const before = cutStandby();
+  // The promotion begins in the middle of the observation.
   const findWalEnd = async (): Promise<unknown> => {
     await standby.beginPromotion(before);
     return { lsn: 200, timeline: PROMOTED_TIMELINE, isShort: false };
@@ -35,7 +40,7 @@ Deno.test("R19: an observation that a promotion overtakes does not show the new 
   );
 });
 
-Deno.test("R19: a promotion stays the agent's own after one look at which the server seemed to start", async () => {
+Deno.test("a promotion is still recognized as the agent's own after the server briefly appeared to be starting (R19)", async () => {
   const before = cutStandby();
   const pg = {
     processes: { postmaster: () => Promise.resolve({ pid: POSTMASTER }) },
@@ -56,7 +61,7 @@ Deno.test("R19: a promotion stays the agent's own after one look at which the se
   );
 });
 
-Deno.test("R41: a standby does not stream WAL that its upstream has removed, whatever its walreceiver says", async () => {
+Deno.test("a standby does not count as streaming if its upstream has removed the WAL that it needs (R41)", async () => {
   const context = {
     nowMs: 0,
     state: { ...grantedState(), members: new Map() },

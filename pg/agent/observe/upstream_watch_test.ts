@@ -1,3 +1,5 @@
+// Tests how a standby measures the silence of its upstream, and its waits for WAL.
+
 import { assertEquals } from "@std/assert";
 import { systemClock } from "../../../base/mod.ts";
 import { failoverDeadlines } from "../../cluster/mod.ts";
@@ -5,10 +7,10 @@ import { UpstreamWatch } from "./upstream_watch.ts";
 
 const HOUR_MS = 3_600_000;
 
-Deno.test("a clock that jumps between two looks does not silence an upstream", () => {
+Deno.test("a wall clock jump between two observations does not make the upstream appear silent", () => {
   const upstream = new UpstreamWatch(0);
   const cases = [
-    // What the first look finds may be long past.
+    // Time, last message, and its expected arrival time. Only the first message may predate the previous observation.
     [1000, { messageId: "a", agoMs: 300 }, 700],
     [1100, { messageId: "a", agoMs: 400 }, 700],
     [1200, { messageId: "b", agoMs: 20 }, 1180],
@@ -17,8 +19,9 @@ Deno.test("a clock that jumps between two looks does not silence an upstream", (
     [1500, { messageId: "d", agoMs: HOUR_MS }, 1400],
     [1600, { messageId: "e", agoMs: -HOUR_MS }, 1600],
   ] as const;
-  for (const [nowMs, sign, messageAtMs] of cases) {
-    upstream.recordActivity(sign, nowMs);
+
+  for (const [nowMs, lastMessage, messageAtMs] of cases) {
+    upstream.recordActivity(lastMessage, nowMs);
     assertEquals(upstream.messageAtMs, messageAtMs);
   }
 });
@@ -26,13 +29,15 @@ Deno.test("a clock that jumps between two looks does not silence an upstream", (
 Deno.test("an upstream that has refused still counts as refusing when its address vanishes", () => {
   const upstream = new UpstreamWatch(0);
   const ports = ["unknown", "refused", "unknown", "listening", "unknown"] as const;
+
   assertEquals(ports.map((port) => upstream.recordPort(port)), [false, true, true, false, false]);
 });
 
-Deno.test("a name lookup that hangs holds up no observation, and is not repeated", async () => {
+Deno.test("a hanging name lookup blocks no observation, and is not repeated", async () => {
   const upstream = new UpstreamWatch(0);
   let probes = 0;
   const hang = (): Promise<never> => new Promise(() => probes++);
+
   assertEquals(await upstream.probePort(systemClock(), hang), "unknown");
   assertEquals(await upstream.probePort(systemClock(), hang), "unknown");
   assertEquals(probes, 1);
@@ -50,6 +55,7 @@ Deno.test("the wait for WAL counts against the upstream only after a reconnectio
     ["which blocks too", 96_000, 8, 100, 200, 11_000, 5000],
     ["new WAL", 96_500, 8, 150, 200, 0, 0],
   ] as const;
+
   for (const [name, nowMs, pid, endLsn, upstreamLsn, unreachedMs, blockedMs] of cases) {
     const waits = upstream.recordStream({ pid, endLsn, upstreamLsn }, failoverDeadlines(1000, 10_000), nowMs);
     assertEquals(waits, { unreachedMs, blockedMs }, name);

@@ -1,3 +1,5 @@
+// Tests the switchover that a primary requests when its node is shut down.
+
 import { assertEquals } from "@std/assert";
 import { type Clock, systemClock } from "../../../base/mod.ts";
 import { openState, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -7,10 +9,17 @@ import type { AgentReport } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import { handOverPrimaryRole } from "./handover.ts";
 
+const NO_WAIT = { proposal: undefined, waitedMs: 0 };
 const NO_UPSTREAM = { state: "running", following: null } as const;
 
-/** Stops a primary whose standbys report `patch` until `reconnectMs`. Returns its first proposal, and when it returned. */
-async function stopPrimary(patch: Partial<AgentReport>, reconnectMs: number): Promise<[string | undefined, number]> {
+/**
+ * Stops a primary whose standbys report `patch` until `reconnectMs`. Returns its first proposal, and when it
+ * returned.
+ */
+async function stopPrimary(
+  patch: Partial<AgentReport>,
+  reconnectMs: number,
+): Promise<{ proposal: string | undefined; waitedMs: number }> {
   let nowMs = 0;
   // Time passes only while the agent pauses.
   const clock: Clock = {
@@ -32,16 +41,16 @@ async function stopPrimary(patch: Partial<AgentReport>, reconnectMs: number): Pr
       wallMs: () => 0,
     },
   } as unknown as Context);
-  return [proposed[0], nowMs];
+  return { proposal: proposed[0], waitedMs: nowMs };
 }
 
 Deno.test("a stopping primary waits for standbys that are reconnecting, and then switches over (R32)", async () => {
-  assertEquals((await stopPrimary(NO_UPSTREAM, 1000))[0], "switchover");
-  assertEquals((await stopPrimary({ ...NO_UPSTREAM, state: "starting", role: "none" }, 1000))[0], "switchover");
+  assertEquals((await stopPrimary(NO_UPSTREAM, 1000)).proposal, "switchover");
+  assertEquals((await stopPrimary({ ...NO_UPSTREAM, state: "starting", role: "none" }, 1000)).proposal, "switchover");
 });
 
 Deno.test("a stopping primary waits for a bounded time, and not for standbys that stop or are cloned", async () => {
-  assertEquals(await stopPrimary(NO_UPSTREAM, Infinity), [undefined, SWITCHOVER.reconnectMs]);
-  assertEquals(await stopPrimary({ ...NO_UPSTREAM, isStopping: true }, Infinity), [undefined, 0]);
-  assertEquals(await stopPrimary({ ...NO_UPSTREAM, state: "cloning", role: "none" }, Infinity), [undefined, 0]);
+  assertEquals(await stopPrimary(NO_UPSTREAM, Infinity), { proposal: undefined, waitedMs: SWITCHOVER.reconnectMs });
+  assertEquals(await stopPrimary({ ...NO_UPSTREAM, isStopping: true }, Infinity), NO_WAIT);
+  assertEquals(await stopPrimary({ ...NO_UPSTREAM, state: "cloning", role: "none" }, Infinity), NO_WAIT);
 });

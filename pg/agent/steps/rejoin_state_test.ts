@@ -1,3 +1,7 @@
+// Tests the state machine of a standby that rejoins by a clone, a rewind, or WAL from the archive.
+//
+// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../../base/errors.ts";
 import {
@@ -19,10 +23,11 @@ const FINISHED = { kind: "job_finished" } as const;
 const REINIT = { kind: "reinit_requested", task: 1, discards: false } as const;
 const FETCHED = { kind: "wal_fetched", fromLsn: 100, endLsn: 200, hasFailed: false, tookMs: 1 } as const;
 
-function after(...events: readonly RejoinEvent[]): RejoinState {
+function stateAfter(...events: readonly RejoinEvent[]): RejoinState {
   return events.reduce((state, event) => nextRejoinState(state, event, 0), INITIAL_REJOIN_STATE);
 }
 
+// `expected` is the number of failed clones and the time of the next try. All events happen at time 0.
 for (
   const [name, events, expected] of [
     ["a refused clone soon tries the next source", [CLONE, FAILED], [1, 100]],
@@ -37,31 +42,34 @@ for (
   ] as const
 ) {
   Deno.test(name, () => {
-    const { clones, retryAtMs } = failedJobsIn(after(...events), 1);
+    const { clones, retryAtMs } = failedJobsIn(stateAfter(...events), 1);
     assertEquals([clones, retryAtMs], [...expected]);
   });
 }
 
 Deno.test("a new epoch ends the backoff", () => {
-  assertEquals(failedJobsIn(after(CLONE, FAILED), 2).retryAtMs, -Infinity);
+  assertEquals(failedJobsIn(stateAfter(CLONE, FAILED), 2).retryAtMs, -Infinity);
 });
 
 Deno.test("only a finished clone fulfills a reinit", () => {
-  assertEquals(after(REINIT, REWIND, FINISHED, CLONE, FAILED).request?.task, 1);
-  assertEquals(after(REINIT, CLONE, FINISHED).request, null);
+  assertEquals(stateAfter(REINIT, REWIND, FINISHED, CLONE, FAILED).request?.task, 1);
+  assertEquals(stateAfter(REINIT, CLONE, FINISHED).request, null);
 });
 
 Deno.test("a clone may use the archive that failed its predecessor", () => {
-  assertEquals(after({ kind: "archive_failed", epoch: 1 }, CLONE, FINISHED).archiveFailed, 0);
+  assertEquals(stateAfter({ kind: "archive_failed", epoch: 1 }, CLONE, FINISHED).archiveFailed, 0);
 });
 
 Deno.test("rejoining ends a fetch from the archive, but not a job", () => {
-  assertEquals([FETCHED, CLONE].map((event) => after(event, { kind: "rejoined" }).activity.kind), ["idle", "running"]);
+  assertEquals([FETCHED, CLONE].map((event) => stateAfter(event, { kind: "rejoined" }).activity.kind), [
+    "idle",
+    "running",
+  ]);
 });
 
 Deno.test("an event that is impossible in the current state is rejected", () => {
   for (const events of [[CLONE, REWIND], [CLONE, FETCHED], [FINISHED]]) {
-    assertThrows(() => after(...events), InvariantError);
+    assertThrows(() => stateAfter(...events), InvariantError);
   }
 });
 
@@ -74,7 +82,7 @@ for (
   ] as const
 ) {
   Deno.test(`after one repetition and ${name}, the archive has stalled for ${expectedMs} ms (R41)`, () => {
-    const { activity } = after(FETCHED, FETCHED, { ...FETCHED, ...read });
+    const { activity } = stateAfter(FETCHED, FETCHED, { ...FETCHED, ...read });
     assertEquals(activity.kind === "fetching" && activity.stalledMs, expectedMs);
   });
 }

@@ -1,3 +1,5 @@
+// Tests how an agent runs an operator's reinit and restart, with a fake context. A "fulfil" command ends a task.
+
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -7,13 +9,13 @@ import { type JobParts, Jobs } from "./jobs.ts";
 import { RejoinTracker } from "./rejoin_state.ts";
 import { OperatorTasks, type TaskParts } from "./tasks.ts";
 
-Deno.test("a reinit ends when its node becomes the primary, so that no later demotion discards the copy", async () => {
+Deno.test("a reinit fails when its node becomes the primary, so that no later demotion discards its data", async () => {
   const task = { number: 1, kind: "reinit", inPlace: false, atMs: 0, outcome: null } as const;
   const state = patchMember(openState(), 2, { ...present(openState().members.get(2), "node 2"), task });
   const outcomes: boolean[] = [];
   const propose = (command: ClusterCommand): unknown =>
     command.type === "fulfil" && outcomes.push(command.outcome.done);
-  const world = {
+  const fakeContext = {
     state,
     saved: {},
     server: { kind: "standby" },
@@ -23,29 +25,29 @@ Deno.test("a reinit ends when its node becomes the primary, so that no later dem
     waker: { wake: () => {} },
     log: () => {},
   };
-  const ctx = world as unknown as Context;
+  const ctx = fakeContext as unknown as Context;
   const jobs = new Jobs(ctx, new RejoinTracker(ctx), {} as JobParts);
   const tasks = new OperatorTasks(ctx, { jobs } as TaskParts);
   await tasks.runTask(task);
+
   assertEquals([jobs.mustClone, outcomes], [true, []]);
 
-  world.server.kind = "primary";
+  fakeContext.server.kind = "primary";
   await tasks.runTask(task);
 
   assertEquals([jobs.mustClone, outcomes], [false, [false]]);
 });
 
-for (
-  const [when, hba, elapsedMs] of [["it accepts connections", "open", 1], [
-    "its wait has timed out",
-    "closed",
-    60_000,
-  ]] as const
-) {
+const RESTART_ENDINGS = [
+  { when: "it accepts connections", hba: "open", elapsedMs: 1 },
+  { when: "its wait has timed out", hba: "closed", elapsedMs: 60_000 },
+] as const;
+
+for (const { when, hba, elapsedMs } of RESTART_ENDINGS) {
   Deno.test(`the restart of a standby is done only when ${when}`, async () => {
     const task = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
     const proposed: string[] = [];
-    const world = {
+    const fakeContext = {
       state: patchMember(openState(), 2, { ...present(openState().members.get(2), "node 2"), task }),
       isUp: true,
       view: { rendered: { hba: "closed" } },
@@ -61,14 +63,16 @@ for (
       log: () => {},
     };
     const parts = { jobs: { cancelClone: () => {} }, starts: { forgetCrashes: () => {} }, server: { stop: () => {} } };
-    const tasks = new OperatorTasks(world as unknown as Context, parts as unknown as TaskParts);
+    const tasks = new OperatorTasks(fakeContext as unknown as Context, parts as unknown as TaskParts);
     await tasks.runTask(task);
+
     assertEquals(tasks.startedTask, task.number);
+
     await tasks.runTask(task);
     assertEquals(proposed, []);
 
-    world.view.rendered.hba = hba;
-    world.nowMs = elapsedMs;
+    fakeContext.view.rendered.hba = hba;
+    fakeContext.nowMs = elapsedMs;
     await tasks.runTask(task);
 
     assertEquals(proposed, ["fulfil"]);

@@ -8,7 +8,7 @@ function createRelationFiles(directory: string, count: number): void {
   for (let filenode = 1; filenode <= count; filenode++) Deno.writeTextFileSync(join(directory, `${filenode}`), "");
 }
 
-Deno.test("an obstacle is found behind more files than the calling thread reads", async () => {
+Deno.test("inspectFiles() finds a dangling symlink beyond the entries that the main thread inspects", async () => {
   const path = await Deno.makeTempDir({ prefix: "pgraft-listing-" });
   try {
     // A directory is read to its end before its subdirectories.
@@ -19,6 +19,7 @@ Deno.test("an obstacle is found behind more files than the calling thread reads"
 
     const inline = await inspectEntries({ path, secretPaths: [], maxEntries: MAX_INLINE_ENTRIES });
     assertEquals([inline.isComplete, inline.obstacles], [false, []]);
+
     const { obstacles } = await inspectFiles({ path, options: {} } as DataDir);
     assertEquals(obstacles.map((obstacle) => obstacle.path), [link]);
   } finally {

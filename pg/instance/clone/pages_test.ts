@@ -7,8 +7,10 @@ const assertWording = wordingOf(import.meta.url);
 
 const START_LSN = 1000;
 const PATH = "base/5/16384.1";
+/** The first block of a relation's second 1 GB segment, which `PATH` is. */
 const FIRST_BLOCK = 131_072;
 
+/** A data page with this LSN and a valid checksum. */
 function pageAt(lsn: number): Uint8Array {
   const page = new Uint8Array(DATA_PAGE_BYTES).fill(7);
   const view = new DataView(page.buffer);
@@ -18,7 +20,7 @@ function pageAt(lsn: number): Uint8Array {
   return page;
 }
 
-Deno.test("a page is bad only if it stays so, and the WAL will not replace it", async (t) => {
+Deno.test("findBadPage() reports a page only if it is still bad when reread, and WAL replay will not replace it", async (t) => {
   const dataDir = await Deno.makeTempDir();
   await using stack = new AsyncDisposableStack();
   stack.defer(() => Deno.remove(dataDir, { recursive: true }));
@@ -34,10 +36,13 @@ Deno.test("a page is bad only if it stays so, and the WAL will not replace it", 
     ["truncated meanwhile", torn, new Uint8Array(), false],
     ["garbage, with a position in the far future", garbage, garbage, true],
   ];
+
   for (const [name, read, onDisk, isBad] of cases) {
     await Deno.writeFile(join(dataDir, PATH), onDisk);
     const found = await findBadPage(dataDir, { path: PATH, offset: 0, data: read.slice() }, START_LSN);
+
     assertEquals(found !== null, isBad, name);
+
     if (isBad) await assertWording(t, found);
   }
 });

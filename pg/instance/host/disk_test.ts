@@ -17,6 +17,7 @@ Deno.test("a file system that does not count its inodes is judged by its bytes a
     { files: 0, ffree: 0 },
     { ffree: -1 },
     { ffree: 2 ** 64 },
+    // FUSE.
     { type: 0x65735546, ffree: 0 },
   ];
 

@@ -10,7 +10,10 @@ Deno.test("listTitlesSince() skips older processes, unless PIDs are unknown or h
   const lastPid = readLastPid();
   const newer = start();
   const found = pidsSince(lastPid);
+
+  // PIDs may be unknown on this system, or wrap around during the test.
   const isInOrder = lastPid !== null && (readLastPid() ?? 0) > lastPid;
   if (isInOrder) assertEquals(found, new Set([newer]));
+
   for (const pid of [null, Infinity]) assertEquals(pidsSince(pid), new Set([older, newer]));
 });
