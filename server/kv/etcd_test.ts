@@ -1,3 +1,8 @@
+// Tests the endpoints that are compatible with etcd's JSON gateway, in which keys and values are base64: "YQ==" is "a",
+// and "Yg==" is "b".
+//
+// `withNode()` starts a single node without PostgreSQL, and `ask()` sends it an HTTP request.
+
 import { assertEquals, assertMatch } from "@std/assert";
 import { type ApiTestNode, type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
@@ -24,11 +29,11 @@ const PUTS: readonly (readonly [request: TestJson, answer: TestJson])[] = [
 
 Deno.test("etcd's put answers field by field as etcd does", () =>
   withNode(async ({ ask }) => {
-    for (const [at, [request, want]] of PUTS.entries()) {
+    for (const [index, [request, expected]] of PUTS.entries()) {
       const { status, body } = await ask("POST", "/v3/kv/put", request);
       const { header, ...rest } = body;
-      assertEquals([status, rest], [200, want], JSON.stringify(request));
-      assertEquals(checkHeader(header), String(at + 1));
+      assertEquals([status, rest], [200, expected], JSON.stringify(request));
+      assertEquals(checkHeader(header), String(index + 1));
     }
   }));
 
@@ -57,7 +62,7 @@ Deno.test("etcd's status has etcd's fields", () =>
     assertEquals([body.version, body.leader], ["1.2.3", "1"]);
   }));
 
-Deno.test("etcd's routes refuse what etcd does, and what they can't do", (t) =>
+Deno.test("the etcd routes reject malformed requests and unsupported options", (t) =>
   withNode(async ({ ask }) => {
     const cases: [route: string, request: unknown, detail: RegExp][] = [
       ["put", { value: ONE }, /^key: /],
@@ -72,18 +77,20 @@ Deno.test("etcd's routes refuse what etcd does, and what they can't do", (t) =>
       ["compaction", { revision: "-1" }, /^revision: /],
     ];
     const messages: Record<string, string> = {};
+
     for (const [route, request, detail] of cases) {
       const answer = await ask("POST", `/v3/kv/${route}`, request);
       assertEquals([answer.status, answer.body.code], [400, "bad_request"]);
       assertMatch(String(answer.body.detail), detail);
       messages[`${route} ${JSON.stringify(request)}`] = String(answer.body.detail);
     }
+
     await assertWording(t, messages);
-    await assertUntyped({ ask });
+    await assertAcceptsFormContentType({ ask });
   }));
 
 /** Programs for etcd's gateway name no content type, or a form's, as curl does. */
-async function assertUntyped({ ask }: Pick<ApiTestNode, "ask">): Promise<void> {
+async function assertAcceptsFormContentType({ ask }: Pick<ApiTestNode, "ask">): Promise<void> {
   const body = JSON.stringify({ key: "YQ==" });
   const form = { "content-type": "application/x-www-form-urlencoded" };
   assertEquals((await ask("POST", "/v3/kv/put", body, form)).status, 200);
@@ -95,7 +102,9 @@ Deno.test("an etcd put with an Idempotency-Key happens once", () =>
     const put = { key: "YQ==", value: ONE };
     const first = await ask("POST", "/v3/kv/put", put, once);
     const again = await ask("POST", "/v3/kv/put", put, once);
+
     assertEquals(again.body, first.body);
+
     const { body } = await ask("GET", "/v1/kv/a");
     assertEquals([body.value, body.version], ["1", 1]);
   }));
@@ -105,6 +114,7 @@ Deno.test("etcd's list of members names peers and clients", () =>
     const { body } = await ask("POST", "/v3/cluster/member/list", {});
     const [member, ...more] = body.members as TestJson[];
     const { peerURLs, ...rest } = member ?? {};
+
     assertMatch(String(peerURLs), /^http:\/\/127\.0\.0\.1:\d+$/);
     assertEquals([rest, more], [{ ID: "1", name: "node1", clientURLs: [`http://${api}`] }, []]);
   }));
@@ -114,16 +124,20 @@ Deno.test("a compaction ends watches from before it, and is refused with etcd's 
     for (const value of [ONE, TWO, ONE]) {
       await ask("POST", "/v3/kv/put", { key: "YQ==", value });
     }
+
     const compacted = await ask("POST", "/v3/kv/compaction", { revision: "2" });
     assertEquals(compacted.status, 200);
+
     const cases = [
       ["2", "etcdserver: mvcc: required revision has been compacted"],
       ["99", "etcdserver: mvcc: required revision is a future revision"],
     ];
+
     for (const [revision, error] of cases) {
       const { status, body } = await ask("POST", "/v3/kv/compaction", { revision });
       assertEquals([status, body.code, body.error, body.message], [400, 11, error, error]);
     }
+
     const watch = await ask("GET", "/v1/watch?from=2");
     assertEquals([watch.status, watch.body.oldest_revision], [410, 3]);
   }));

@@ -1,3 +1,7 @@
+// Tests the HTTP API of the replicated log.
+//
+// `withNode()` starts a single node without PostgreSQL, and `ask()` sends it an HTTP request.
+
 import { assertEquals, assertMatch } from "@std/assert";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
@@ -5,11 +9,13 @@ import { HTTP_API } from "../../tests/wording/patterns/http_api.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("entries are appended at dense positions and read one by one and in ranges", (t) =>
+Deno.test("entries get consecutive indexes, and are read singly and in ranges", (t) =>
   withNode(async ({ ask }) => {
     const bytes = btoa("\xff\0");
     const first = await ask("POST", "/v1/log", { data: "büß" });
+
     assertEquals([first.status, first.body], [201, { index: 1 }]);
+
     const second = await ask("POST", "/v1/log", { data_base64: bytes });
     assertEquals(second.body, { index: 2 });
     assertEquals((await ask("POST", "/v1/log", { data: "" })).body, { index: 3 });
@@ -21,35 +27,40 @@ Deno.test("entries are appended at dense positions and read one by one and in ra
         assertEquals([read.status, read.body], [200, entry]);
       }
     }
+
     const bounds = { first_index: 1, last_index: 3 };
     assertEquals((await ask("GET", "/v1/log")).body, { entries, ...bounds });
     assertEquals((await ask("GET", "/v1/log?from=2&limit=1")).body, { entries: entries.slice(1, 2), ...bounds });
     assertEquals((await ask("GET", "/v1/log?from=4&stale=true")).body, { entries: [], ...bounds });
+
     const missing = await ask("GET", "/v1/log/4");
     assertEquals(missing.status, 404);
     await assertWording(t, missing.body.detail);
     assertEquals([missing.body.first_index, missing.body.last_index], [1, 3]);
   }));
 
-Deno.test("an append that is repeated with its Idempotency-Key is there once", () =>
+Deno.test("an append that is repeated with its Idempotency-Key is applied once", () =>
   withNode(async ({ ask }) => {
     const once = { "idempotency-key": "once" };
     for (let n = 0; n < 3; n++) {
       const answer = await ask("POST", "/v1/log", { data: "a" }, once);
       assertEquals([answer.status, answer.body], [201, { index: 1 }]);
     }
+
     const reused = await ask("POST", "/v1/log", { data: "b" }, once);
     assertEquals([reused.status, reused.body.code], [422, "key_reused"]);
     assertEquals((await ask("GET", "/v1/log")).body.last_index, 1);
   }));
 
-Deno.test("a wait ends when the entry is there, or says that it did not come", () =>
+Deno.test("a wait returns when the entry exists, or times out", () =>
   withNode(async ({ ask }) => {
     const waiting = ask("GET", "/v1/log/wait?index=1");
     await ask("POST", "/v1/log", { data: "a" });
     const arrived = await waiting;
+
     assertEquals([arrived.status, arrived.body], [200, { index: 1, last_index: 1 }]);
     assertEquals((await ask("GET", "/v1/log/wait?index=1&timeout_ms=0")).status, 200);
+
     const late = await ask("GET", "/v1/log/wait?index=2&timeout_ms=1");
     assertEquals([late.status, late.body.code, late.body.last_index], [504, "outcome_unknown", 1]);
   }));
@@ -70,6 +81,7 @@ Deno.test("malformed requests of the log are refused, and name their field", () 
       ["GET", "/v1/log/wait", undefined, /^index: /],
       ["GET", "/v1/log/wait?index=1&timeout_ms=60001", undefined, /^timeout_ms: /],
     ];
+
     for (const [method, path, body, detail] of cases) {
       const answer = await ask(method, path, body);
       assertEquals([answer.status, answer.body.code], [400, "bad_request"], path);

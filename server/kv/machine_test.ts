@@ -1,3 +1,5 @@
+// Tests the key-value state machine, partly by comparing it with a simple model under seeded random operations.
+
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
@@ -106,7 +108,7 @@ function put(machine: KvMachine, key: string, value: string): KvResult {
   return apply(machine, { type: "put", key, value, returnPrevious: false });
 }
 
-function everything(machine: KvMachine): readonly KvRecord[] {
+function allRecords(machine: KvMachine): readonly KvRecord[] {
   return machine.list("", { limit: 1e9 }).records;
 }
 
@@ -118,19 +120,22 @@ function restore(pieces: Iterable<Uint8Array>, index: number): KvMachine {
   return machine;
 }
 
-Deno.test("createKvMachine() answers and holds what a plain model does", () => {
+Deno.test("the store behaves like the reference model under random operations", () => {
   for (let seed = 1; seed <= 20; seed++) {
     const random = seededRandom(seed);
     const machine = createKvMachine();
     const model: ReferenceKv = { records: new Map(), revision: 0 };
     const keys = seed % 2 === 0 ? 20 : 3000;
+
     for (let step = 0; step < 2000; step++) {
       const operation = randomOperation(random, keys, model);
       assertEquals(apply(machine, operation), modelApply(model, operation));
     }
+
     assertEquals(machine.revision(), model.revision);
     assertEquals(machine.size(), model.records.size);
-    assertEquals(everything(machine), sortedRecords(model));
+    assertEquals(allRecords(machine), sortedRecords(model));
+
     for (let probe = 0; probe < 50; probe++) {
       const wanted = randomKey(random, keys);
       const prefix = wanted.slice(0, probe % 5);
@@ -158,6 +163,7 @@ Deno.test("createSnapshot() shows the state at its call, whatever is applied bet
       const longer = operation.type === "put" ? { ...operation, value } : operation;
       assertEquals(apply(machine, longer), modelApply(model, longer));
     };
+
     for (let i = 0; i < 2 * keys; i++) step();
     for (let round = 0; round < 2; round++) {
       const index = machine.getLastAppliedIndex();
@@ -172,12 +178,13 @@ Deno.test("createSnapshot() shows the state at its call, whatever is applied bet
         for (let i = randomBelow(random, keys / 4); i > 0; i--) step();
       }
       const copy = restore(pieces, index);
-      assertEquals(everything(copy), before);
+      assertEquals(allRecords(copy), before);
       assertEquals(copy.revision(), revision);
       assertEquals(copy.digest(), digest);
       assertEquals(copy.getLastAppliedIndex(), index);
     }
-    assertEquals(everything(machine), sortedRecords(model));
+
+    assertEquals(allRecords(machine), sortedRecords(model));
   }
 });
 
@@ -185,11 +192,14 @@ Deno.test("a restored store continues exactly like the original", () => {
   const random = seededRandom(5);
   const machine = createKvMachine();
   const model: ReferenceKv = { records: new Map(), revision: 0 };
+
   for (let i = 0; i < 500; i++) {
     apply(machine, randomOperation(random, 50, model));
   }
+
   const copy = restore(machine.createSnapshot(500), 500);
   assertEquals(copy.sizeBytes(), machine.sizeBytes());
+
   for (let i = 0; i < 500; i++) {
     const operation = randomOperation(random, 50, model);
     assertEquals(apply(copy, operation), apply(machine, operation));
@@ -205,22 +215,30 @@ Deno.test("a snapshot stays what it was when another one is restored meanwhile",
   put(other, "b", "2");
   const pieces = machine.createSnapshot(1);
   const restored = machine.restoreFromSnapshot(7);
+
   for (const piece of other.createSnapshot(1)) restored.piece(piece);
+
   assertEquals(machine.get("a")?.value, "1");
+
   restored.done();
   assertEquals(machine.getLastAppliedIndex(), 7);
-  assertEquals(everything(machine).map(({ key }) => key), ["b"]);
+  assertEquals(allRecords(machine).map(({ key }) => key), ["b"]);
+
   put(machine, "c", "3");
-  const old = everything(restore(pieces, 1)).map(({ key }) => key);
+  const old = allRecords(restore(pieces, 1)).map(({ key }) => key);
+
   assertEquals(old, ["a"]);
 });
 
 Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state as it was", async (t) => {
   const origin = createKvMachine();
   for (let i = 0; i < 100; i++) put(origin, `key${i}`, "x".repeat(1000));
+
   const pieces = [...origin.createSnapshot(100)];
   const [first, second] = pieces;
+
   assert(first && second);
+
   const cases: [string, Uint8Array[]][] = [
     ["nothing", []],
     ["the last piece is missing", pieces.slice(0, -1)],
@@ -230,6 +248,7 @@ Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state 
     ["another version", [Uint8Array.of(9, ...first.subarray(1))]],
   ];
   const messages: Record<string, string> = {};
+
   for (const [name, damaged] of cases) {
     const machine = createKvMachine();
     put(machine, "old", "1");
@@ -238,13 +257,15 @@ Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state 
       for (const piece of damaged) restored.piece(piece);
       restored.done();
     }, Error).message;
+
     assertEquals(machine.get("old")?.value, "1");
     assertEquals(machine.getLastAppliedIndex(), 1);
   }
+
   await assertWording(t, messages);
 });
 
-Deno.test("applyOperation() answers nonsense with a refusal and changes nothing", () => {
+Deno.test("applyOperation() refuses malformed operations and changes nothing", () => {
   const put1 = encodeKvOperation({ type: "put", key: "a", value: "1", returnPrevious: false });
   const cases: [string, Uint8Array][] = [
     ["no bytes", new Uint8Array()],
@@ -261,26 +282,34 @@ Deno.test("applyOperation() answers nonsense with a refusal and changes nothing"
     const index = i + 1;
     const result = machine.applyOperation({ kind: "custom", data }, index);
     const decoded = decodeKvResult(result);
+
     assert(decoded.type === "refused", name);
     assertEquals(decoded.reason, "malformed", name);
     assertEquals(machine.getLastAppliedIndex(), index);
   });
+
   assertEquals(machine.digest(), digest);
+
   const empty = put(machine, "", "1");
   assert(empty.type === "refused" && empty.reason === "invalid");
 });
 
 Deno.test("applyOperation() refuses what would enlarge a full store, and nothing else", () => {
+  // Two records of 5 bytes fit, with an overhead of 128 bytes each.
   const machine = createKvMachine({ maxSizeBytes: 2 * 128 + 10 });
   assertEquals(put(machine, "a", "1234").type, "put");
   assertEquals(put(machine, "b", "1234").type, "put");
+
   const more = put(machine, "c", "");
   assert(more.type === "refused" && more.reason === "full");
   assertEquals(put(machine, "a", "12345").type, "refused");
   assertEquals(put(machine, "a", "4321").type, "put");
+
   const expected = { type: "mod_revision", modRevision: 0 } as const;
   const created = apply(machine, { type: "compare_and_set", key: "c", expected, value: "1" });
+
   assertEquals(created.type, "refused");
+
   apply(machine, { type: "delete_all" });
   assertEquals(machine.sizeBytes(), 0);
   assertEquals(put(machine, "c", "1").type, "put");
@@ -289,6 +318,7 @@ Deno.test("applyOperation() refuses what would enlarge a full store, and nothing
 Deno.test("list() ends with the record that reaches maxBytes", () => {
   const machine = createKvMachine();
   for (let i = 0; i < 5; i++) put(machine, `k${i}`, "x".repeat(100_000));
+
   const { records, count, more } = machine.list("", { maxBytes: 250_000 });
   assertEquals([records.length, count, more], [3, 5, true]);
 });
@@ -296,22 +326,26 @@ Deno.test("list() ends with the record that reaches maxBytes", () => {
 Deno.test("a compaction forgets changes on every member, and is refused as etcd does", () => {
   const machine = createKvMachine();
   for (const key of ["a", "b", "c", "d"]) put(machine, key, "");
+
   const compact = (on: KvMachine, revision: number): string => {
     const result = apply(on, { type: "compact", revision });
     return result.type === "refused" ? result.message : result.type;
   };
+
   assertEquals(compact(machine, 2), "compact");
   assertEquals(machine.oldestRevision(), 3);
+
   const compacted = "etcdserver: mvcc: required revision has been compacted";
   assertEquals([compact(machine, 2), compact(machine, 0)], [compacted, compacted]);
   assertEquals(compact(machine, 5), "etcdserver: mvcc: required revision is a future revision");
+
   const index = machine.getLastAppliedIndex();
   assertEquals(compact(restore(machine.createSnapshot(index), index), 2), compacted);
   assertEquals(compact(machine, 4), "compact");
   assertEquals(machine.oldestRevision(), 5);
 });
 
-Deno.test("a record says when it was made and when it was last set, whatever set it, and a snapshot keeps that", () => {
+Deno.test("a record has its creation and update times, and a snapshot preserves them", () => {
   const machine = createKvMachine();
   let atMs = 1_800_000_000_000;
   const timesAfter = (operation: KvOperationOf<"put" | "compare_and_set">): (number | undefined)[] => {
@@ -322,17 +356,25 @@ Deno.test("a record says when it was made and when it was last set, whatever set
   };
   const set = { type: "put", key: "a", value: "1", returnPrevious: false } as const;
   const expected = { type: "mod_revision", modRevision: 2 } as const;
-  const made = atMs + 1000;
-  assertEquals(timesAfter(set), [made, made]);
-  assertEquals(timesAfter(set), [made, made + 1000]);
-  assertEquals(timesAfter({ type: "compare_and_set", key: "a", expected, value: "2" }), [made, made + 2000]);
+  const createdAtMs = atMs + 1000;
+
+  assertEquals(timesAfter(set), [createdAtMs, createdAtMs]);
+  assertEquals(timesAfter(set), [createdAtMs, createdAtMs + 1000]);
+  assertEquals(timesAfter({ type: "compare_and_set", key: "a", expected, value: "2" }), [
+    createdAtMs,
+    createdAtMs + 2000,
+  ]);
+
   const copy = createKvMachine();
   const index = machine.getLastAppliedIndex();
   const restore = copy.restoreFromSnapshot(index);
+
   for (const piece of machine.createSnapshot(index)) restore.piece(piece);
+
   restore.done();
   assertEquals(copy.get("a"), machine.get("a"));
   assertEquals(copy.digest(), machine.digest());
+
   apply(machine, { type: "delete", key: "a" });
-  assertEquals(timesAfter(set), [made + 3000, made + 3000]);
+  assertEquals(timesAfter(set), [createdAtMs + 3000, createdAtMs + 3000]);
 });

@@ -5,11 +5,12 @@ import { type LogEntry, ReplicatedLog } from "./replicated_log.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+/** A log that retains this many entries and bytes, by default without a practical limit. */
 function logOf(retainEntries = 1e9, retainBytes = 1e9): ReplicatedLog {
   return new ReplicatedLog(retainEntries, () => retainBytes);
 }
 
-function everything(log: ReplicatedLog): LogEntry[] {
+function allEntries(log: ReplicatedLog): LogEntry[] {
   return log.readRange(1, { limit: 1e9, maxBytes: 1e9 });
 }
 
@@ -20,8 +21,11 @@ function restore(log: ReplicatedLog, pieces: Iterable<Uint8Array>): ReplicatedLo
   return log;
 }
 
-Deno.test("a log holds what a plain model holds, also in snapshots taken meanwhile", () => {
-  const bounds = [[1, 1e9], [50, 1e9], [1e9, 0], [1e9, 300_000], [5000, 1e9]] as const;
+Deno.test("the log and its concurrent snapshots match a reference model under random appends", () => {
+  const bounds: [retainEntries: number, retainBytes: number][] = [[1, 1e9], [50, 1e9], [1e9, 0], [1e9, 300_000], [
+    5000,
+    1e9,
+  ]];
   bounds.forEach(([retainEntries, retainBytes], seed) => {
     const random = seededRandom(seed);
     const log = logOf(retainEntries, retainBytes);
@@ -37,6 +41,7 @@ Deno.test("a log holds what a plain model holds, also in snapshots taken meanwhi
       assertEquals(log.append(data, term), position);
       assertEquals(log.firstPosition(), model[0]?.position);
     }
+
     for (let round = 0; round < 4; round++) {
       const before = model.slice();
       const pieces: Uint8Array[] = [];
@@ -47,10 +52,10 @@ Deno.test("a log holds what a plain model holds, also in snapshots taken meanwhi
         for (let i = 0; i < 100; i++) step();
       }
       const copy = restore(logOf(retainEntries, retainBytes), pieces);
-      assertEquals(everything(copy), before);
+      assertEquals(allEntries(copy), before);
       assertEquals(copy.lastPosition(), before.at(-1)?.position ?? 0);
       for (let i = 0; i < 1000; i++) step();
-      assertEquals(everything(log), model);
+      assertEquals(allEntries(log), model);
     }
   });
 });
@@ -58,23 +63,28 @@ Deno.test("a log holds what a plain model holds, also in snapshots taken meanwhi
 Deno.test("a restored log continues exactly like the original", () => {
   const log = logOf(700, 6000);
   for (let i = 0; i < 3000; i++) log.append(`entry ${i}`, 1);
+
   const copy = restore(logOf(700, 6000), log.snapshot());
   for (let i = 0; i < 1000; i++) {
     assertEquals(copy.append(`${i}`, 2), log.append(`${i}`, 2));
     assertEquals(copy.firstPosition(), log.firstPosition());
   }
-  assertEquals(everything(copy), everything(log));
+
+  assertEquals(allEntries(copy), allEntries(log));
 });
 
-Deno.test("read() and readRange() give what is there, within their limits", () => {
+Deno.test("read() and readRange() return the retained entries, within their limits", () => {
   const log = logOf(3);
   assertEquals(log.read(1), null);
   assertEquals(log.readRange(1), []);
   assertEquals([log.firstPosition(), log.lastPosition()], [1, 0]);
+
   for (const word of ["one", "two", "three", "four"]) log.append(word, 7);
+
   assertEquals([log.firstPosition(), log.lastPosition()], [2, 4]);
   assertEquals([0, 1, 5, 1.5].map((at) => log.read(at)), [null, null, null, null]);
   assertEquals(log.read(4), { position: 4, term: 7, data: "four" });
+
   const positions = (entries: LogEntry[]): number[] => entries.map(({ position }) => position);
   assertEquals(positions(log.readRange(1)), [2, 3, 4]);
   assertEquals(positions(log.readRange(3, { limit: 1 })), [3]);
@@ -83,10 +93,11 @@ Deno.test("read() and readRange() give what is there, within their limits", () =
   assertEquals(positions(log.readRange(5)), []);
 });
 
-Deno.test("a snapshot that ends early leaves the log as it was", async (t) => {
+Deno.test("a truncated snapshot leaves the log unchanged", async (t) => {
   const [origin, log] = [logOf(), logOf()];
   for (let i = 0; i < 5; i++) origin.append("x".repeat(40_000), 1);
+
   log.append("old", 1);
   await assertWording(t, assertThrows(() => restore(log, [...origin.snapshot()].slice(0, -1)), RangeError).message);
-  assertEquals(everything(log), [{ position: 1, term: 1, data: "old" }]);
+  assertEquals(allEntries(log), [{ position: 1, term: 1, data: "old" }]);
 });

@@ -11,13 +11,14 @@ function inOrder(model: ReadonlyMap<string, Row>): Row[] {
   return [...model.values()].sort((a, b) => a.key < b.key ? -1 : 1);
 }
 
-Deno.test("SortedRecords holds what a sorted map holds, over many blocks, and a capture what it held", () => {
+Deno.test("SortedRecords matches a sorted map under random changes, and a capture stays unchanged", () => {
   for (let seed = 1; seed <= 4; seed++) {
     const random = seededRandom(seed);
     const range = seed % 2 === 0 ? 5000 : 300;
     const sorted = new SortedRecords<Row>();
     const model = new Map<string, Row>();
     let earlier = { captured: sorted.capture(), rows: inOrder(model) };
+
     for (let step = 0; step < 30_000; step++) {
       const key = String(randomBelow(random, range));
       assertEquals(sorted.get(key), model.get(key) ?? null);
@@ -41,14 +42,18 @@ Deno.test("SortedRecords holds what a sorted map holds, over many blocks, and a 
   }
 });
 
-Deno.test("SortedRecords is right when it is empty, and again when emptied", () => {
+Deno.test("SortedRecords works when it is empty, and after it was emptied", () => {
   const sorted = new SortedRecords<Row>();
   const rows = Array.from({ length: 2000 }, (_, step) => ({ key: String(10_000 + step), step }));
+
   for (let round = 0; round < 2; round++) {
     sorted.delete("a");
     assertEquals([sorted.size, sorted.count(""), sorted.get("a"), [...sorted.withPrefix("")]], [0, 0, null, []]);
+
     for (const row of rows) sorted.set(row);
+
     assertEquals([...sorted.capture()], rows);
+
     for (const { key } of rows) sorted.delete(key);
   }
 });
@@ -56,5 +61,6 @@ Deno.test("SortedRecords is right when it is empty, and again when emptied", () 
 Deno.test("a prefix that ends with the highest byte covers exactly the keys that begin so", () => {
   const sorted = new SortedRecords<Row>();
   for (const key of ["a", "a\xff", "a\xff\xff", "b", "\xff"]) sorted.set({ key, step: 0 });
+
   assertEquals(["a", "a\xff", "\xff", "c"].map((prefix) => sorted.count(prefix)), [3, 2, 1, 0]);
 });

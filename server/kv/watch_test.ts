@@ -1,3 +1,7 @@
+// Tests the server-sent events of /v1/watch.
+//
+// `withNode()` starts a single node without PostgreSQL, and `ask()` sends it an HTTP request.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type ApiTestNode, type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { HTTP_API } from "../../tests/wording/patterns/http_api.ts";
@@ -9,7 +13,7 @@ interface Event {
   readonly data: TestJson;
 }
 
-/** A stream of a node's, read part by part; ended at the end of its scope. */
+/** An open event stream, which is cancelled on disposal. */
 interface Stream extends AsyncDisposable {
   readonly response: Response;
   events(count: number): Promise<Event[]>;
@@ -66,14 +70,17 @@ Deno.test("a watch reports changes from now on, by revision", () =>
     await node.ask("PUT", "/v1/kv/old", { value: "0" });
     await using stream = await watch(node, "?prefix=a&previous=true");
     const { headers } = stream.response;
+
     assertEquals(headers.get("content-type"), "text/event-stream");
     assertEquals(headers.get("cache-control"), "no-store");
     assertEquals(await stream.events(1), [{ event: "progress", id: "1", data: { revision: 1 } }]);
+
     await node.ask("PUT", "/v1/kv/a", { value: "1" });
     await node.ask("PUT", "/v1/kv/b", { value: "1" });
-    await node.ask("PUT", "/v1/kv/a%FF".replace("%FF", "b"), { value: "2" });
+    await node.ask("PUT", "/v1/kv/ab", { value: "2" });
     await node.ask("DELETE", "/v1/kv/a");
     const record = { create_revision: 2, mod_revision: 2, version: 1 };
+
     assertEquals(await stream.events(3), [
       {
         event: "change",
@@ -112,11 +119,13 @@ Deno.test("a watch begins at a revision, or resumes after the last event receive
     for (const value of ["1", "2", "3"]) {
       await node.ask("PUT", "/v1/kv/a", { value });
     }
+
     const cases: [string, Record<string, string>, string[]][] = [
       ["?from=1", {}, ["0", "1", "2", "3"]],
       ["?from=3&key=a", {}, ["2", "3"]],
       ["?from=1", { "last-event-id": "2" }, ["2", "3"]],
     ];
+
     for (const [query, headers, ids] of cases) {
       await using stream = await watch(node, query, headers);
       const events = await stream.events(ids.length);
@@ -124,18 +133,22 @@ Deno.test("a watch begins at a revision, or resumes after the last event receive
     }
   }));
 
-Deno.test("a watch from a forgotten revision is refused, with the oldest there is", () =>
+Deno.test("a watch from a compacted revision is refused with the oldest available revision", () =>
   withNode(async (node) => {
     const value = "x".repeat(800_000);
     for (let n = 0; n < 40; n++) {
       await node.ask("PUT", "/v1/kv/a", { value: value + n });
     }
+
     const { status, body } = await node.ask("GET", "/v1/watch?from=1");
     assertEquals([status, body.code], [410, "compacted"]);
+
     const oldest = Number(body.oldest_revision);
     assert(oldest > 1 && oldest < 40);
+
     await using stream = await watch(node, `?from=${oldest}&key=none`);
     const [first] = await stream.events(1);
+
     assertEquals(first?.id, String(oldest - 1));
   }));
 
@@ -147,6 +160,7 @@ Deno.test("watchers are ended when the node stops", async () => {
     ended = stream.events(9);
   });
   const [event, ...more] = await ended;
+
   assertEquals([event?.event, event?.data.code, more], ["end", "stopping", []]);
 });
 
@@ -157,6 +171,7 @@ Deno.test("a watcher that goes away leaves nothing behind, also one that asked b
       await stream.events(1);
       assertEquals((await node.ask("HEAD", "/v1/watch")).status, 200);
     }
+
     assertEquals((await node.ask("PUT", "/v1/kv/a", { value: "" })).status, 200);
   }));
 
@@ -169,6 +184,7 @@ Deno.test("malformed watches are refused, and name their field", () =>
       ["?prefix=a&key=b", HTTP_API.mutuallyExclusive],
       ["", /^Last-Event-ID: /, { "last-event-id": "x" }],
     ];
+
     for (const [query, detail, headers] of cases) {
       const { status, body } = await ask("GET", `/v1/watch${query}`, undefined, headers);
       assertEquals([status, body.code], [400, "bad_request"]);

@@ -1,3 +1,9 @@
+// Tests the explanation of why each member can or cannot become the primary.
+//
+// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
+// been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms (epoch, seal, grant,
+// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import type { DatabaseNode } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
@@ -17,15 +23,18 @@ function codes(seen: Readonly<Record<number, Observation>>, state = openState())
   return explainMembers(state, policyInput(seen)).map(({ code }) => code);
 }
 
-Deno.test("the explanation says of each member why it is the primary or not", () => {
+Deno.test("explainMembers() gives each member's role, or why it cannot be promoted", () => {
   const all = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)) };
   assertEquals(codes(all), ["primary", "standby", "standby"]);
   assertEquals(codes({}), ["primary", "node_unreachable", "node_unreachable"]);
+
   const odd = { 1: unheard("gone", 5), 2: alive(null), 3: alive(report(3, { position: null })) };
   assertEquals(codes(odd), ["primary", "no_report", "no_data"]);
+
   const tagged = openState({
     members: membersById(member(1), member(2, { tags: { nofailover: true } }), member(3, { incarnation: 31 })),
   });
+
   assertEquals(codes(all, tagged), ["primary", "nofailover", "not_registered"]);
 });
 

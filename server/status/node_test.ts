@@ -1,3 +1,7 @@
+// Tests the HTTP API for status and membership.
+//
+// `withNode()` starts a single node without PostgreSQL, and `ask()` sends it an HTTP request.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
@@ -7,7 +11,8 @@ const assertWording = wordingOf(import.meta.url);
 Deno.test("a node shows itself, its cluster and its members", () =>
   withNode(async ({ ask, api }) => {
     const status = (await ask("GET", "/v1/status")).body;
-    const { raft, uptime_ms, raft_address, incarnation: own, ...rest } = status;
+    const { raft, uptime_ms, raft_address, incarnation: ownIncarnation, ...rest } = status;
+
     assertEquals(rest, {
       id: 1,
       name: "node1",
@@ -34,6 +39,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       "configuration_index",
     ]);
 
+    // The cluster.
     const { members, term, ...cluster } = (await ask("GET", "/v1/cluster")).body;
     assertEquals(cluster, {
       name: "pgraft_cluster",
@@ -61,12 +67,15 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       tags: {},
     }]);
 
+    // The Raft membership.
     const nodes = (await ask("GET", "/v1/nodes")).body;
     assertEquals(nodes.configuration_index, 1);
+
     const [node] = nodes.nodes as TestJson[];
     assert(node);
+
     const { incarnation, match_index, ...shown } = node;
-    assertEquals(incarnation, own);
+    assertEquals(incarnation, ownIncarnation);
     assert(Number(incarnation) > 0 && Number(match_index) > 0);
     assertEquals(shown, {
       id: 1,
@@ -80,8 +89,9 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       last_contact_ms: 0,
       active: true,
     });
-    const one = (await ask("GET", "/v1/nodes/1")).body;
-    assertEquals([one.id, one.incarnation], [1, incarnation]);
+
+    const firstNode = (await ask("GET", "/v1/nodes/1")).body;
+    assertEquals([firstNode.id, firstNode.incarnation], [1, incarnation]);
     assertEquals((await ask("GET", "/v1/nodes/2")).body.code, "not_found");
   }));
 
@@ -89,20 +99,27 @@ Deno.test("members are added, promoted and removed as far as the quorum allows",
   withNode(async ({ ask, newcomer }) => {
     const absent = { id: 2, raft_address: "127.0.0.1:8" };
     const unknown = await ask("POST", "/v1/nodes", absent);
+
     await assertWording(t, unknown.body.detail);
+
     const learner = { id: 2, raft_address: await newcomer(2), role: "learner" };
     const stale = { ...learner, expected_configuration_index: 99 };
+
     assertEquals((await ask("POST", "/v1/nodes", stale)).body.code, "conflict");
+
     const added = await ask("POST", "/v1/nodes", learner);
     assertEquals([added.status, added.body], [201, { id: 2, added: true }]);
+
     const { body } = await ask("GET", "/v1/nodes/2");
     assertEquals([body.role, body.name], ["learner", "node2"]);
+
     const other = { ...learner, raft_address: await newcomer(2) };
     assertEquals((await ask("POST", "/v1/nodes", other)).body.code, "conflict");
 
     // It never caught up.
     const promoted = await ask("POST", "/v1/nodes/2/promote", {});
     assertEquals([promoted.status, promoted.body.code], [409, "conflict"]);
+
     const target = await ask("POST", "/v1/transfer", { target: 2 });
     assert(target.status >= 409, JSON.stringify(target.body));
 
@@ -110,23 +127,28 @@ Deno.test("members are added, promoted and removed as far as the quorum allows",
     assertEquals([removed.status, removed.body.removed], [200, true]);
     assertEquals(removed.body.api, null, "it has never registered");
     assertEquals((await ask("GET", "/v1/nodes/2")).status, 404);
+
     for (const [method, path] of [["DELETE", "/v1/nodes/2"], ["POST", "/v1/nodes/2/promote"]] as const) {
-      const gone = await ask(method, path, method === "POST" ? {} : undefined);
-      assertEquals([gone.status, gone.body.code], [404, "not_found"]);
+      const missing = await ask(method, path, method === "POST" ? {} : undefined);
+      assertEquals([missing.status, missing.body.code], [404, "not_found"]);
     }
+
     const last = await ask("DELETE", "/v1/nodes/1");
     assertEquals([last.status, last.body.code], [409, "conflict"]);
     assertEquals((await ask("PUT", "/v1/kv/a", { value: "1" })).status, 200);
   }));
 
-Deno.test("an election and a snapshot can be asked for; a node alone has nobody to hand over to", () =>
+Deno.test("a single node accepts an election and a snapshot, and refuses a leadership transfer", () =>
   withNode(async ({ ask }) => {
     const election = await ask("POST", "/v1/election", {});
     assertEquals([election.status, election.body.leader_id], [200, 1]);
+
     const transfer = await ask("POST", "/v1/transfer", {});
     assertEquals([transfer.status, transfer.body.code], [409, "conflict"]);
+
     await ask("PUT", "/v1/kv/a", { value: "1" });
     const snapshot = await ask("POST", "/v1/snapshot", {});
+
     assertEquals([snapshot.status, snapshot.body], [202, { started: true }]);
   }));
 
@@ -150,6 +172,7 @@ Deno.test("malformed requests are refused, and name their field", (t) =>
       ["POST", "/v1/election", { id: 1 }, /id/],
       ["POST", "/v1/snapshot", { now: true }, /now/],
     ];
+
     for (const [method, path, body, detail] of cases) {
       const answer = await ask(method, path, body);
       assertEquals([answer.status, answer.body.code], [400, "bad_request"], path);

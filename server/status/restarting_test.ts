@@ -1,3 +1,8 @@
+// Tests when a restart of one node, or of the whole cluster, is refused. Node 1 is the primary.
+//
+// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
+// been unreachable ("silent") for that long. `failover_timeout` is 5 s.
+
 import { assertEquals } from "@std/assert";
 import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
@@ -31,30 +36,30 @@ const TASK = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: nul
 
 const DONE = { ...TASK, outcome: { done: true, why: "" } };
 
-function withThird(patch: Parameters<typeof member>[1]): ClusterState {
+function withNode3(patch: Parameters<typeof member>[1]): ClusterState {
   return openState({ members: membersById(member(1), member(2), member(3, patch)) });
 }
 
-const cases: Array<[name: string, given: Case, isRefused: boolean]> = [
-  ["a whole cluster", {}, false],
-  ["a whole cluster's node 1", { node: 1 }, false],
+const cases: Array<[name: string, scenario: Case, isRefused: boolean]> = [
+  ["a healthy cluster", {}, false],
+  ["being the primary of a healthy cluster", { node: 1 }, false],
   ["a group without PostgreSQL", { state: EMPTY_STATE }, false],
-  ["another node's copy", { seen: { 3: alive(report(3, { state: "cloning" })) } }, true],
+  ["a clone on another node", { seen: { 3: alive(report(3, { state: "cloning" })) } }, true],
   [
     "a standby that still catches up",
     { seen: { 1: alive(primaryReport({ absent: [{ id: 3, ms: 5000 }] })) }, node: 2 },
     true,
   ],
   ["the node's own failure", { seen: { 3: alive(report(3, { state: "failed" })) }, node: 3 }, false],
-  ["a node that was stopped and left PostgreSQL running", { state: withThird({ away: true }) }, true],
-  ["an agent that is not heard", { seen: { 3: unheard("gone", 500, report(3)) } }, true],
+  ["a node that was stopped and left PostgreSQL running", { state: withNode3({ away: true }) }, true],
+  ["an agent that is down", { seen: { 3: unheard("gone", 500, report(3)) } }, true],
   ["a missing voter", { missing: [3] }, true],
   ["a missing voter and another node", { missing: [3], node: 2 }, true],
   ["the missing voter itself", { missing: [3], node: 3 }, false],
   ["a failover", { state: sealingState() }, true],
-  ["work on a member", { state: withThird({ task: TASK }), node: 3 }, true],
-  ["work that is done", { state: withThird({ task: DONE }) }, false],
-  ["a removal", { state: withThird({ leaving: true }) }, true],
+  ["work on a member", { state: withNode3({ task: TASK }), node: 3 }, true],
+  ["work that is done", { state: withNode3({ task: DONE }) }, false],
+  ["a removal", { state: withNode3({ leaving: true }) }, true],
   [
     "a switchover",
     { state: openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target: 2 } } }) },
@@ -62,10 +67,11 @@ const cases: Array<[name: string, given: Case, isRefused: boolean]> = [
   ],
 ];
 
-for (const [name, given, isRefused] of cases) {
+for (const [name, scenario, isRefused] of cases) {
   Deno.test(`${name} ${isRefused ? "is a" : "is no"} reason against a restart`, async (t) => {
-    const why = whyNot(given);
+    const why = whyNot(scenario);
     assertEquals(why !== null, isRefused);
+
     if (isRefused) await assertWording(t, why);
   });
 }

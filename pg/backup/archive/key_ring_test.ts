@@ -75,7 +75,7 @@ Deno.test("a key rotation aborts the running job, and requires a full backup bef
 Deno.test("health warns of encryption until a copy of all keys is confirmed", () => {
   assertEquals(problemsOf(STATE), "");
 
-  const report = { ...usableTarget(), encrypts: true };
+  const report = { ...usableRepositoryReport(), encrypts: true };
   const confirm: ArchiveCommand = { type: "keys_kept", ids: ["a"] };
   const encrypting = applyCommand(STATE, { type: "target", member: 2, report });
 

@@ -1,3 +1,7 @@
+// Tests which events are derived from two successive observations of a node. Each case patches `BEFORE`.
+//
+// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+
 import { assertEquals } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import {
@@ -65,7 +69,7 @@ function cluster(change: Partial<ClusterState>): Partial<ObservedState> {
 }
 
 function members(...all: DatabaseNode[]): Partial<ClusterState> {
-  return { members: new Map(all.map((one) => [one.id, one])) };
+  return { members: new Map(all.map((node) => [node.id, node])) };
 }
 
 interface Case {
@@ -77,7 +81,7 @@ interface Case {
 }
 
 const CASES: readonly Case[] = [
-  { name: "nothing", to: {}, kinds: [] },
+  { name: "nothing if nothing has changed", to: {}, kinds: [] },
   { name: "a leader that is lost", to: raft({ leaderId: 0 }), kinds: ["leader"] },
   {
     name: "a term that goes on without a leader",
@@ -131,12 +135,12 @@ const CASES: readonly Case[] = [
     kinds: ["phase", "primary", "failover", "database_node"],
   },
   {
-    name: "wishes of an operator",
+    name: "a pause and a new synchronous mode",
     to: cluster({ paused: true, mode: "strict" }),
     kinds: ["paused", "mode"],
   },
   {
-    name: "what is said about a member",
+    name: "changes to a member",
     from: cluster(members(MEMBER)),
     to: cluster(members({
       ...MEMBER,
@@ -175,7 +179,7 @@ const CASES: readonly Case[] = [
     kinds: ["postgres"],
   },
   {
-    name: "a trouble whose numbers move",
+    name: "nothing if only the numbers in an error change",
     from: { postgres: new Map([[2, { role: "none", state: "failed", trouble: "7" }]]) },
     to: { postgres: new Map([[2, { role: "none", state: "failed", trouble: "1234" }]]) },
     kinds: [],
@@ -183,10 +187,11 @@ const CASES: readonly Case[] = [
 ];
 
 for (const { name, from = {}, to, kinds } of CASES) {
-  Deno.test(`eventsBetween() tells of ${name}`, async (t) => {
+  Deno.test(`eventsBetween() reports ${name}`, async (t) => {
     const events = eventsBetween({ ...BEFORE, ...from }, { ...BEFORE, ...to }, (id) => `node ${id}`);
     assertEquals(events.map(({ kind }) => kind), kinds);
     assertEquals(JSON.stringify(events).includes("secret"), false);
+
     if (events.length > 0) await assertWording(t, events.map(({ text }) => text).join("\n"));
   });
 }

@@ -1,3 +1,5 @@
+// Tests which changes of a fake node are recorded in the event journal.
+
 import { assertEquals } from "@std/assert";
 import { Scope } from "../../../base/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
@@ -9,10 +11,10 @@ import { EventJournal } from "../../platform/observe/event_journal.ts";
 import type { ObservedPostgres } from "./diff.ts";
 import { EventRecorder } from "./recorder.ts";
 
-const LED: Leadership = { role: "follower", term: 2, leaderId: 1, removedAt: 0, configurationIndex: 1 };
+const FOLLOWER: Leadership = { role: "follower", term: 2, leaderId: 1, removedAt: 0, configurationIndex: 1 };
 
 /** What the recorder sees of a node. */
-interface World {
+interface FakeNodeState {
   leadership: Leadership | null;
   members: () => object[];
   cluster: ClusterState;
@@ -21,8 +23,8 @@ interface World {
   catchUp: () => void;
 }
 
-function observed(): { world: World; journal: EventJournal; recorder: EventRecorder } {
-  const world: World = {
+function createRecorder(): { world: FakeNodeState; journal: EventJournal; recorder: EventRecorder } {
+  const world: FakeNodeState = {
     leadership: null,
     members: () => [{ id: 1, role: "voter", address: "a:1" }],
     cluster: EMPTY_STATE,
@@ -53,58 +55,65 @@ function observed(): { world: World; journal: EventJournal; recorder: EventRecor
   return { world, journal, recorder: new EventRecorder(node as unknown as LocalNode, reports) };
 }
 
-function textsOf(journal: EventJournal): string[] {
+function kindsOf(journal: EventJournal): string[] {
   return Array.from({ length: journal.last() }, (_, at) => journal.at(at + 1)?.kind ?? "");
 }
 
-Deno.test("what a node finds in its log while it catches up is no news, and what comes then is", () => {
-  const { world, journal, recorder } = observed();
+Deno.test("changes that a node replays from its log are not recorded, and later ones are", () => {
+  const { world, journal, recorder } = createRecorder();
   recorder.observe();
   const old = { ...EMPTY_STATE, paused: true };
-  world.leadership = LED;
+  world.leadership = FOLLOWER;
   world.cluster = old;
   recorder.observe();
-  assertEquals(textsOf(journal), ["stage", "leader", "raft_role"]);
+
+  assertEquals(kindsOf(journal), ["stage", "leader", "raft_role"]);
 
   world.catchUp();
-  const news = { ...EMPTY_STATE, paused: false };
-  world.cluster = news;
+  const resumed = { ...EMPTY_STATE, paused: false };
+  world.cluster = resumed;
   recorder.observe();
   recorder.observe();
-  assertEquals(textsOf(journal).slice(3), ["paused"]);
+
+  assertEquals(kindsOf(journal).slice(3), ["paused"]);
 });
 
-Deno.test("members who were there while it caught up have not come in, and one more has", () => {
-  const { world, journal, recorder } = observed();
-  world.leadership = LED;
+Deno.test("a membership change is recorded only after the node has caught up", () => {
+  const { world, journal, recorder } = createRecorder();
+  world.leadership = FOLLOWER;
   recorder.observe();
-  world.leadership = { ...LED, configurationIndex: 3 };
+  world.leadership = { ...FOLLOWER, configurationIndex: 3 };
   world.members = () => [1, 2].map((id) => ({ id, role: "voter", address: `a:${id}` }));
   recorder.observe();
   world.catchUp();
-  assertEquals(textsOf(journal).includes("members"), false);
-  world.leadership = { ...LED, configurationIndex: 5 };
+
+  assertEquals(kindsOf(journal).includes("members"), false);
+
+  world.leadership = { ...FOLLOWER, configurationIndex: 5 };
   world.members = () => [1, 2, 3].map((id) => ({ id, role: "learner", address: `a:${id}` }));
   recorder.observe();
-  assertEquals(textsOf(journal).at(-1), "members");
+
+  assertEquals(kindsOf(journal).at(-1), "members");
 });
 
-Deno.test("members are asked for only when their configuration is another", () => {
-  let asked = 0;
-  const { world, recorder } = observed();
+Deno.test("the members are read only when the Raft configuration changes", () => {
+  let statusCalls = 0;
+  const { world, recorder } = createRecorder();
   world.members = () => {
-    asked += 1;
+    statusCalls += 1;
     return [];
   };
+
   for (let term = 2; term < 10; term++) {
-    world.leadership = { ...LED, term };
+    world.leadership = { ...FOLLOWER, term };
     recorder.observe();
   }
-  assertEquals(asked, 1);
+
+  assertEquals(statusCalls, 1);
 });
 
-Deno.test("what is heard of a PostgreSQL is told once, and again when it is another", () => {
-  const { world, journal, recorder } = observed();
+Deno.test("a PostgreSQL state is recorded once for each change", () => {
+  const { world, journal, recorder } = createRecorder();
   const members = new Map([[2, {} as never]]);
   const state = { ...EMPTY_STATE, members };
   world.cluster = state;
@@ -116,5 +125,6 @@ Deno.test("what is heard of a PostgreSQL is told once, and again when it is anot
   recorder.observeAll();
   world.report = { ...world.report, state: "stopped" };
   recorder.observeAll();
+
   assertEquals(journal.last() - before, 2);
 });

@@ -1,3 +1,5 @@
+// Tests the doctor's checks. Each case applies one change to the facts of a healthy cluster of n1, n2 and n3.
+
 import { assertEquals, assertMatch } from "@std/assert";
 import { FACTS_MS, type FactsChange, factsWith, SAMPLE_SLOT } from "../../../tests/kits/server/facts_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -23,6 +25,7 @@ function diagnose(facts: Facts): DoctorJson {
   return new Findings().byCheck(facts);
 }
 
+/** A disk's free space and size, in gigabytes. */
 function disk(free: number, size: number): FactsChange {
   const usage = { freeBytes: free * GB, sizeBytes: size * GB };
   return { measured: { disks: ["/d", "/d/pg_wal"].map((path) => ({ directory: "", path, usage })) } };
@@ -55,6 +58,7 @@ function link(change: Partial<LinkFacts>): FactsChange {
   return { measured: { links: [{ to: 2, port: "Raft", address: "b:7", error: null, ...change }] } };
 }
 
+/** A certificate that expires in this many days. */
 function expiry(days: number): FactsChange {
   return { measured: { certificates: [{ server: "api", path: "/a b", expiresAtMs: FACTS_MS + days * DAY_MS }] } };
 }
@@ -159,19 +163,23 @@ Deno.test("the doctor gives one finding for each fault, and none without", async
     const findings = diagnose(doctorFactsWith(change)).checks.flatMap(({ name, status, findings }) =>
       findings.map((finding) => ({ ...finding, name, status }))
     );
+
     assertEquals(findings.map((finding) => finding.code), code ? [code] : [], JSON.stringify(change));
+
     for (const { name, status, member, title, text, command } of findings) {
       const line = `${name} ${status} ${member} | ${title} | ${text} | ${command}`;
       if (pattern) assertMatch(line, pattern);
       lines.push(line);
     }
   }
+
   await assertWording(t, lines.join("\n"));
 });
 
 Deno.test("the doctor names each standby that lacks a failover slot", async (t) => {
   const { checks } = diagnose(doctorFactsWith(logical({})));
-  const findings = checks.flatMap((one) => one.findings);
+  const findings = checks.flatMap((check) => check.findings);
+
   assertEquals(findings.map(({ member }) => member), ["n2", "n3"]);
   await assertWording(t, findings[0]?.text);
 });
@@ -183,6 +191,7 @@ Deno.test("the doctor names a dead member once, and calls nothing ok that it cou
     member: { state: "stopped", status_message: AGENT_UNREACHABLE_TEXT, status_code: "unreachable", lag_bytes: GB },
   });
   const { checks } = diagnose(facts);
+
   assertEquals(checks.flatMap(({ findings }) => findings).map(({ member }) => member), ["n2"]);
   assertEquals(checks.filter(({ status }) => status === "ok").map(({ name }) => name), ["hba", "changes", "backups"]);
 });

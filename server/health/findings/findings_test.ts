@@ -1,3 +1,6 @@
+// Tests the findings that are derived from facts about a cluster. Each case changes a healthy cluster: `member` patches
+// n2, `measured` and `server` the primary n1, and `each` any node by ID.
+
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { describeFinding } from "../../../cli/ctl/observe/findings.ts";
 import { type HistoryRecord, NO_TAGS, type UpgradeStage } from "../../../pg/cluster/mod.ts";
@@ -30,7 +33,7 @@ import { logFindings } from "./log.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 import { summarizeCluster } from "./summary.ts";
 
-// Individual commands.
+// The output of `ctl health` for a healthy cluster.
 const HEALTHY = /^Healthy\n/;
 
 const assertWording = wordingOf(import.meta.url);
@@ -517,10 +520,13 @@ for (const [name, change, level, code, advice] of CASES) {
     const cluster = clusterWith(change);
     const summary = summarizeCluster(cluster);
     const [first] = cluster.findings;
+
     assertEquals([summary.level, first?.code ?? null], [level, code]);
+
     const claim = cluster.backup?.summary;
     if (claim && level === "ok") assertEquals(summary.detail.includes(claim), false);
     if (advice) assertMatch(`${first?.text} $ ${first?.command}`, advice);
+
     await assertWording(t, { headline: summary.text, text: first?.text, command: first?.command });
   });
 }
@@ -541,7 +547,7 @@ const SEALED = { state: "waiting", status_message: "Sealed" } as const;
 const BEHIND = [{ severity: "problem", code: "backup_behind", title: "the archive ends 5 min ago", text: "" }] as const;
 const SLOT_OF_N2 = { ...SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
 
-function stopped(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Partial<ClusterJson> {
+function notWritable(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Partial<ClusterJson> {
   return { service: { code, writable: false, spare_nodes: 0, text: "Not writable" }, ...more };
 }
 
@@ -608,18 +614,18 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ],
   [
     "commits that wait for a dead standby",
-    { each: { 2: DEAD }, cluster: stopped("commits_blocked") },
+    { each: { 2: DEAD }, cluster: notWritable("commits_blocked") },
     "node_unreachable n2: not_writable",
   ],
   [
     "a dead standby, and a primary that refuses logins",
-    { each: { 2: DEAD }, cluster: stopped("logins_refused") },
+    { each: { 2: DEAD }, cluster: notWritable("logins_refused") },
     "not_writable",
     "node_unreachable n2",
   ],
   [
     "a primary without free connections",
-    { server: { connections: 95 }, cluster: stopped("logins_refused") },
+    { server: { connections: 95 }, cluster: notWritable("logins_refused") },
     "connections n1: not_writable",
   ],
   ["a starved node", { each: { 2: { cpuWaitMs: 1000, failure: "It did not answer" } } }, "cpu n2: state_unknown n2"],
@@ -630,7 +636,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     {
       ...upgradeAt("paused"),
       each: { 1: HALTED, 2: HALTED, 3: HALTED },
-      cluster: stopped("no_primary", { primary: null }),
+      cluster: notWritable("no_primary", { primary: null }),
     },
     "upgrade: not_writable",
   ],
@@ -639,7 +645,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     {
       ...upgradeAt("paused"),
       each: { 1: HALTED, 2: DEAD, 3: HALTED },
-      cluster: stopped("no_primary", { primary: null }),
+      cluster: notWritable("no_primary", { primary: null }),
     },
     "node_unreachable n2",
     "upgrade: not_writable",
@@ -672,7 +678,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     "a dead primary while failover is paused",
     {
       each: { 1: DEAD, 2: CUT_OFF, 3: CUT_OFF },
-      cluster: stopped("primary_unresponsive", { paused: true }),
+      cluster: notWritable("primary_unresponsive", { paused: true }),
       backupProblems: BEHIND,
     },
     "node_unreachable n1: not_writable, server n2, server n3, backup_behind",
@@ -680,7 +686,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ],
   [
     "a dead primary, and a standby with a fault of its own",
-    { each: { 1: DEAD, 2: CUT_OFF, 3: HUNG }, cluster: stopped("primary_unresponsive") },
+    { each: { 1: DEAD, 2: CUT_OFF, 3: HUNG }, cluster: notWritable("primary_unresponsive") },
     "node_unreachable n1: not_writable, server n2",
     "server n3",
   ],
@@ -688,7 +694,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     "a failover that waits",
     {
       each: { 1: DEAD, 2: SEALED, 3: SEALED },
-      cluster: stopped("no_primary", { primary: null }),
+      cluster: notWritable("no_primary", { primary: null }),
       history: [failover(0, { from: 1, grantedAtMs: null, openedAtMs: null })],
     },
     "node_unreachable n1: not_writable, server n2, server n3",
@@ -697,7 +703,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     "a restart of the primary",
     {
       each: { 1: SEALED, 2: SEALED },
-      cluster: stopped("no_primary", { primary: null }),
+      cluster: notWritable("no_primary", { primary: null }),
       history: [failover(0, { from: 1, grantedAtMs: null, openedAtMs: null })],
     },
     "not_writable: server n1, server n2",
@@ -705,19 +711,19 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ["a firewall between a standby and a primary that works", { each: { 2: CUT_OFF } }, "server n2"],
   [
     "a lost majority, seen by a standby",
-    { each: { 1: DEAD, 2: CUT_OFF, 3: DEAD }, cluster: stopped("no_quorum"), backupProblems: BEHIND },
+    { each: { 1: DEAD, 2: CUT_OFF, 3: DEAD }, cluster: notWritable("no_quorum"), backupProblems: BEHIND },
     "no_quorum: server n2, backup_behind",
   ],
   [
     "a lost majority, seen by the primary",
-    { each: { 1: { open: false, status_message: "Closed" }, 2: DEAD, 3: DEAD }, cluster: stopped("no_quorum") },
+    { each: { 1: { open: false, status_message: "Closed" }, 2: DEAD, 3: DEAD }, cluster: notWritable("no_quorum") },
     "no_quorum: server n1",
   ],
   [
     "a primary's full disk",
     {
       each: { 1: { ...FULL_DISK, state: "failed", status_message: "No space" }, 2: CUT_OFF },
-      cluster: stopped("primary_unresponsive"),
+      cluster: notWritable("primary_unresponsive"),
     },
     "disk n1: not_writable, server n1, server n2",
   ],
@@ -743,7 +749,7 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ],
   [
     "a dead primary, and a standby that can't be measured",
-    { each: { 1: DEAD, 2: { failure: "Timed out" } }, cluster: stopped("primary_unresponsive") },
+    { each: { 1: DEAD, 2: { failure: "Timed out" } }, cluster: notWritable("primary_unresponsive") },
     "node_unreachable n1: not_writable",
     "state_unknown n2",
   ],
@@ -755,18 +761,20 @@ for (const [name, change, ...expected] of FAULTS) {
   Deno.test(`the findings of ${name}: ${expected.join("; ")}`, () => {
     const nameOf = ({ code, member }: SymptomJson): string => member ? `${code} ${member}` : code;
     const { findings } = clusterWith(change);
+
     assertEquals(
-      findings.map((one) => [nameOf(one), one.consequences.map(nameOf).join(", ")].filter(Boolean).join(": ")),
+      findings.map((entry) => [nameOf(entry), entry.consequences.map(nameOf).join(", ")].filter(Boolean).join(": ")),
       expected,
     );
+
     for (const { text, consequences } of findings) {
       for (const { title } of consequences) assertStringIncludes(text, title);
     }
   });
 }
 
-Deno.test("a cause that stops writes does so in every renderer", async (t) => {
-  const cluster = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_unresponsive") });
+Deno.test("a cause that stops writes is shown as an outage in the overview, SQL and the metrics", async (t) => {
+  const cluster = clusterWith({ each: { 1: DEAD }, cluster: notWritable("primary_unresponsive") });
   await assertWording(t, cluster.findings[0]?.text);
   assertEquals([summarizeCluster(cluster).level, rateCluster(cluster).overall_status], ["down", "critical"]);
   assertEquals(FINDINGS_GAUGE.read(cluster.findings), [
@@ -778,6 +786,7 @@ Deno.test("a cause that stops writes does so in every renderer", async (t) => {
 Deno.test("the doctor does not call a check ok whose finding is listed under its cause", () => {
   const { checks } = new Findings().byCheck(factsWith({ each: { 2: { ...FULL_DISK, ...HUNG } }, isDoctor: true }));
   const failed = checks.filter(({ status }) => status === "problem");
+
   assertEquals(failed.map(({ name, findings }) => [name, findings.length]), [["nodes", 0], ["disks", 1]]);
 });
 
@@ -788,8 +797,11 @@ Deno.test("SQL does not count a member with a problem as healthy", () => {
 Deno.test("a cluster is not healthy until the disks and the server of every member were measured", () => {
   const facts = factsWith();
   const unknownDisk = { directory: "", path: "/data", usage: null };
+
   for (const measured of [{}, { disks: [] }, { ...measuredWith(), disks: [unknownDisk] }]) {
-    const members = facts.members.map(({ disks: _disks, server: _server, ...one }) => withMeasurements(one, measured));
+    const members = facts.members.map(({ disks: _disks, server: _server, ...entry }) =>
+      withMeasurements(entry, measured)
+    );
     assertEquals(
       new Findings().of({ ...facts, members }).map(({ code, severity }) => `${code} ${severity}`),
       Array(3).fill("state_unknown problem"),
@@ -797,20 +809,22 @@ Deno.test("a cluster is not healthy until the disks and the server of every memb
   }
 });
 
-Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every case", async () => {
+Deno.test("ctl, the web UI, SQL, ramd, the metrics and the doctor agree on every case", async () => {
   for (const [name, change] of [...CASES, ...FAULTS]) {
     const cluster = clusterWith(change);
     const { findings } = cluster;
     const [problems = [], warnings = []] = SEVERITIES.map((severity) =>
-      findings.filter((one) => one.severity === severity)
+      findings.filter((entry) => entry.severity === severity)
     );
     const isHealthy = problems.length === 0;
     const node = fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": {} });
 
     const health = await ctl(["health"], node);
     assertEquals(health.code, !cluster.has_quorum ? 3 : isHealthy ? 0 : 1, name);
+
     const status = await ctl(["status"], node);
     assertEquals(HEALTHY.test(health.out), HEALTH.healthy.test(status.out), name);
+
     if (!isHealthy) assertEquals(HEALTHY.test(health.out), false, name);
     for (const { out } of [health, status]) {
       assertEquals(
@@ -824,6 +838,7 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
     assertEquals(summarizeCluster(cluster).level === "ok", isAllWell, name);
 
     assertEquals(ramdConditionOf(cluster), isHealthy ? "operational" : "degraded", name);
+
     const sql = rateCluster(cluster);
     assertEquals([sql.overall_status === "ok", sql.errors.length, sql.warnings.length], [
       isAllWell,
@@ -834,20 +849,21 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
 
     assertEquals(
       FINDINGS_GAUGE.read(findings),
-      findings.flatMap((one) =>
-        [one, ...one.consequences].map(({ code, severity, member }, at) => ({
-          labels: { code, severity, node: member ?? "", cause: at === 0 ? "" : one.code },
+      findings.flatMap((entry) =>
+        [entry, ...entry.consequences].map(({ code, severity, member }, at) => ({
+          labels: { code, severity, node: member ?? "", cause: at === 0 ? "" : entry.code },
           value: 1,
         }))
       ),
       name,
     );
 
-    const doctor = new Findings().byCheck(factsWith({ ...change, isDoctor: true })).checks.flatMap((one) =>
-      one.findings
+    const doctor = new Findings().byCheck(factsWith({ ...change, isDoctor: true })).checks.flatMap((entry) =>
+      entry.findings
     );
+
     for (const { code, member } of findings) {
-      assert(doctor.some((one) => one.code === code && one.member === member), `${name}: ${code}`);
+      assert(doctor.some((entry) => entry.code === code && entry.member === member), `${name}: ${code}`);
     }
   }
 });
@@ -864,6 +880,7 @@ Deno.test("whatever needs an operator is a problem", () => {
     { member: { config } },
     { backupProblems: [{ severity: "problem", code: "backup_wal_missing", title: "", text: "" }] },
   ];
+
   for (const change of changes) {
     assertEquals(clusterWith(change).findings[0]?.severity, "problem", JSON.stringify(change));
   }
@@ -872,6 +889,7 @@ Deno.test("whatever needs an operator is a problem", () => {
 Deno.test("the tag to clear is that of a member that streams", () => {
   const each = { 2: { ...NOSYNC, state: "stopped" }, 3: NOSYNC } as const;
   const { findings } = clusterWith({ cluster: { sync: DEGRADED }, each });
+
   assertMatch(findings.find(({ code }) => code === "degraded")?.command ?? "", /node tags n3 /);
 });
 
@@ -885,7 +903,8 @@ Deno.test("a dead member gives one finding, whatever was last measured of it", (
     },
   });
   const stale = measuredWith({ measured: { ...FULL_DISK, failure: "Timed out" } });
-  const members = facts.members.map((one) => one.id === 2 ? withMeasurements(one, stale) : one);
+  const members = facts.members.map((entry) => entry.id === 2 ? withMeasurements(entry, stale) : entry);
+
   assertEquals(new Findings().of({ ...facts, members }).map(({ code }) => code), ["node_unreachable"]);
 });
 
@@ -905,7 +924,7 @@ Deno.test("standalone routers raise one warning for each token and trouble, and 
 Deno.test("a standalone router's failing tests are a consequence of a primary that is down", () => {
   const routers = routersWith(routerIn("failing"));
 
-  const { findings } = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_unresponsive", { routers }) });
+  const { findings } = clusterWith({ each: { 1: DEAD }, cluster: notWritable("primary_unresponsive", { routers }) });
 
   assertEquals(findings.map(({ code }) => code), ["node_unreachable"]);
   assert(findings[0]?.consequences.some(({ code }) => code === "standalone_router_failing"));
@@ -917,7 +936,9 @@ Deno.test("a hundred abandoned slots make five findings, and do not hide a lost 
     (_, at) => ({ ...SLOT, name: `s${at}`, ...at === 99 && { wal_status: "lost" } }),
   );
   const { findings } = clusterWith({ server: { slots } });
+
   assertEquals(findings.map(({ code }) => code), ["slot_lost", "slot", "slot", "slot", "slot"]);
+
   const gauge = FINDINGS_GAUGE.read(findings);
   assert(Array.isArray(gauge));
   assertEquals(gauge.map(({ value }) => value), [1, 4]);
@@ -927,6 +948,7 @@ Deno.test("a finding keeps its time while its numbers change or a measurement is
   const findings = new Findings();
   const since = (seconds: number, lagBytes: number): number | undefined =>
     findings.of(factsWith({ nowMs: seconds * 1000, member: { lag_bytes: lagBytes } }))[0]?.since_ms;
+
   assertEquals([since(1, 1e8), since(6, 2e8), since(11, 0), since(16, 3e8), since(21, 0), since(60, 1e8)], [
     1000,
     1000,
@@ -945,18 +967,22 @@ Deno.test("a cluster with a member that can't be measured is not healthy", () =>
 Deno.test("a version that all members refuse is one finding, and so one message", () => {
   const config = { version: 2, pending_restart: [], pending_on_primary: [], error: "no such tablespace" };
   const findings = new Findings().of(factsWith({ each: { 1: { config }, 2: { config }, 3: { config } } }));
+
   assertEquals(findingsToAnnounce(findings).map(({ code }) => code), ["config"]);
 });
 
 Deno.test("a finding and each of its consequences are logged as separate events", () => {
-  const { findings } = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_unresponsive") });
+  const { findings } = clusterWith({ each: { 1: DEAD }, cluster: notWritable("primary_unresponsive") });
   const [root] = findings;
+
   assert(root && root.consequences.length > 0);
+
   const events: unknown[] = [];
   logFindings((_level, code, _message, fields) => {
     events.push([code, fields?.affected_node ?? null, fields?.caused_by]);
     assert(fields?.detail !== root.text);
   }, [root]);
+
   assertEquals(events, [
     [root.code, root.member, undefined],
     ...root.consequences.map(({ code, member }) => [code, member, root.code]),
@@ -1003,6 +1029,7 @@ Deno.test("a node without a current report is not described as starting", () => 
   const { findings } = clusterWith({
     each: { 2: { state: "starting", status_message: "no status", status_code: "error" } },
   });
+
   assertEquals(findings[0]?.title, "PostgreSQL on n2 is not known to be ready");
 });
 
@@ -1010,14 +1037,15 @@ Deno.test("during an outage, an earlier failover is shown only if it may have lo
   const codesOf = (possibleLoss: HistoryRecord["possibleLoss"], cluster: Partial<ClusterJson>): string[] =>
     clusterWith({ history: [failover(HOUR_MS, { possibleLoss })], cluster }).findings.map(({ code }) => code);
   assertEquals(codesOf(null, {}), ["failover"]);
-  assertEquals(codesOf(null, stopped("primary_unresponsive")), ["not_writable"]);
-  assertEquals(codesOf({ kind: "forced" }, stopped("primary_unresponsive")), ["not_writable", "failover"]);
+  assertEquals(codesOf(null, notWritable("primary_unresponsive")), ["not_writable"]);
+  assertEquals(codesOf({ kind: "forced" }, notWritable("primary_unresponsive")), ["not_writable", "failover"]);
 });
 
 Deno.test("a crash does not inherit the start time of an earlier condition of the same server", () => {
   const findings = new Findings();
   findings.of(factsWith({ nowMs: 1000, each: { 2: HUNG } }));
   const [crash] = findings.of(factsWith({ nowMs: 6000, each: { 2: { ...HUNG, state: "failed" } } }));
+
   assertEquals([crash?.code, crash?.since_ms], ["server", 6000]);
 });
 
@@ -1025,8 +1053,9 @@ Deno.test("standbys that wait for the new primary are consequences of the outage
   const waiting = { state: "running", status_message: "Waiting", status_code: "error", awaitsPrimary: true } as const;
   const { findings } = clusterWith({
     each: { 2: waiting, 3: waiting },
-    cluster: stopped("no_primary", { primary: null }),
+    cluster: notWritable("no_primary", { primary: null }),
   });
+
   assertEquals(findings.map(({ code }) => code), ["not_writable"]);
   await assertWording(t, findings[0]?.consequences.map(({ title }) => title));
 });

@@ -1,3 +1,5 @@
+// Tests which findings count as expected work, such as a join or a switchover, and so raise no alert.
+
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { beginRecord, type ClusterState, EMPTY_STATE, type HistoryRecord } from "../../../pg/cluster/mod.ts";
@@ -13,7 +15,7 @@ import { Findings } from "./findings.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 
 /** A cluster whose last change of primary began at time 0. */
-function after(kind: HistoryRecord["kind"], openedAtMs: number | null): ClusterState {
+function stateAfter(kind: HistoryRecord["kind"], openedAtMs: number | null): ClusterState {
   const start = {
     epoch: 1,
     kind,
@@ -26,22 +28,23 @@ function after(kind: HistoryRecord["kind"], openedAtMs: number | null): ClusterS
   return beginRecord(openState(), start, { openedAtMs });
 }
 
-Deno.test("only a change that was asked for and is on time is work", () => {
+Deno.test("only a requested change of primary that is on time counts as expected", () => {
   const cases = [
     ["a bootstrap", EMPTY_STATE, 5000, true],
     ["a late bootstrap", EMPTY_STATE, 600_000, false],
-    ["a switchover", after("switchover", null), 5000, true],
-    ["a late switchover", after("switchover", null), 60_000, false],
-    ["a switchover that is over", after("switchover", 1000), 20_000, false],
-    ["a switchover, by a clock that is far behind", after("switchover", null), -600_000, false],
-    ["a failover", after("failover", null), 1000, false],
+    ["a switchover", stateAfter("switchover", null), 5000, true],
+    ["a late switchover", stateAfter("switchover", null), 60_000, false],
+    ["a switchover that is over", stateAfter("switchover", 1000), 20_000, false],
+    ["a switchover, by a clock that is far behind", stateAfter("switchover", null), -600_000, false],
+    ["a failover", stateAfter("failover", null), 1000, false],
   ] as const;
+
   for (const [name, state, nowMs, expected] of cases) {
     assertEquals(workOf(state, nowMs, nowMs).isForAll, expected, name);
   }
 });
 
-/** The findings while n2 gets its first copy. */
+/** The findings during the first clone of n2. */
 function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJson[] {
   const facts = factsWith({
     ids: [1, 2],
@@ -51,13 +54,13 @@ function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJso
   return new Findings().of({ ...facts, work: { isForAll: false, joining: [2] } });
 }
 
-Deno.test("a join is work, and the webhook tells it as a notice", () => {
+Deno.test("a join is expected, and the webhook announces it as a notice", () => {
   const findings = duringJoin({ code: "writable", writable: true });
   assertEquals(findings.map(({ code, is_expected }) => [code, is_expected]), [["server", true]]);
   assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["notice"]);
 });
 
-Deno.test("a single copy is work in the metrics while the first standby joins, and a problem otherwise", () => {
+Deno.test("running without a standby is expected while the first one joins, and a problem otherwise", () => {
   const facts = factsWith({
     ids: [1, 2],
     member: { role: "none", state: "cloning", status_message: "Under way: clone", status_code: "in_progress" },
@@ -67,6 +70,7 @@ Deno.test("a single copy is work in the metrics while the first standby joins, a
     const samples = FINDINGS_GAUGE.read(new Findings().of({ ...facts, sync, work: { isForAll: false, joining } }));
     return Array.isArray(samples) && samples.find(({ labels }) => labels.code === "degraded")?.labels.severity;
   };
+
   assertEquals([severityWith([2]), severityWith([])], ["expected", "problem"]);
 });
 
@@ -76,13 +80,15 @@ Deno.test("a join that commits wait for is a problem", () => {
   assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["problem", "problem"]);
 });
 
-Deno.test("a join lasts until the copy has started, replayed its WAL and caught up", () => {
+Deno.test("a join lasts until the standby has started, replayed its WAL and caught up", () => {
   const members = membersById(
     member(1),
     member(2, { counted: false }),
     member(3, { counted: false, tags: { nosync: true } }),
   );
+
   assertEquals(workOf(openState({ members }), 0, 0).joining, [2]);
+
   for (const trouble of [{ kind: "starting" }, { kind: "replay_backlog", bytes: 1 << 30 }] as const) {
     assertEquals(troubleCodeOf(report(2, { trouble })), "in_progress", trouble.kind);
   }

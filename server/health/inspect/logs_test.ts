@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { pageOfAgentLog, readServerLogPage } from "./logs.ts";
 
-Deno.test("pageOfAgentLog() continues at a cursor, and admits lost lines", () => {
+Deno.test("pageOfAgentLog() continues at a cursor, and reports lost lines", () => {
   const events = [5, 6, 7].map((sequence) => ({
     sequence,
     atMs: 0,
@@ -10,6 +10,9 @@ Deno.test("pageOfAgentLog() continues at a cursor, and admits lost lines", () =>
     source: "node",
     message: String(sequence),
   }));
+
+  // Each row has the limit and cursor of the request, then the expected lines, cursor and `may_lack_lines`. A cursor is
+  // the boot ID and a sequence number.
   for (
     const [lines, after, ...expected] of [
       [2, "", "67", "b-7", false],
@@ -22,7 +25,8 @@ Deno.test("pageOfAgentLog() continues at a cursor, and admits lost lines", () =>
     ] as const
   ) {
     const page = pageOfAgentLog(events, "b", { lines, after });
-    assertEquals<unknown>([page.lines.map((one) => one.at(-1)).join(""), page.cursor, page.may_lack_lines], expected);
+
+    assertEquals<unknown>([page.lines.map((line) => line.at(-1)).join(""), page.cursor, page.may_lack_lines], expected);
   }
 });
 
@@ -38,18 +42,28 @@ Deno.test("readServerLogPage() gives each whole line once, also across a rotatio
   };
   try {
     assertEquals(await next(), "");
+
     await append("a\nä\nhal");
     assertEquals([await next(1), await next(), await next()], ["a", "ä", ""]);
+
+    // The partial line is completed, and the log is rotated by copy and truncate.
     await append("f\n");
     await Deno.copyFile(path, `${path}.1`);
     await Deno.writeTextFile(path, "longer than before\n");
+
     assertEquals([await next(), await next()], ["half", "longer than before"]);
+
     after = "";
     assertEquals(await next(2), "half,longer than before");
+
+    // The log is replaced without a rotation.
     await Deno.writeTextFile(path, "other\n");
     assertEquals(await next(), "gap other");
+
+    // A line that is longer than a page arrives in two parts.
     await append(`${"x".repeat(1_500_000)}\n`);
     assertEquals((await next() + await next()).length, 1_500_000);
+
     after = "";
     assertEquals([await next(), await next()], ["gap ", ""]);
   } finally {

@@ -23,7 +23,7 @@ Deno.test("redactServerLog() keeps a line up to its first statement or value", (
   }
 });
 
-Deno.test("what redactConfig() hides is also hidden where a message repeats it", () => {
+Deno.test("a secret that redactConfig() hides is also redacted from log messages", () => {
   const command = 'push -k "hunter2"';
   const rule = "host all all all radius radiussecrets=hunter2";
   const { shown, secrets } = redactConfig({
@@ -31,6 +31,7 @@ Deno.test("what redactConfig() hides is also hidden where a message repeats it",
     hba: [{ name: "r", rule }],
   });
   const log = [rule, command, JSON.stringify(command), "password=hunter3"];
+
   assertEquals(JSON.stringify(redactDeeply({ shown, log }, secrets)).match(/hunt/), null);
   assertEquals(shown.parameters.work_mem, "4MB");
   assertEquals(shown.hba[0]?.rule, "host all all all radius [redacted]");

@@ -5,7 +5,7 @@ import { watchForCancelledWait } from "./signals.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a cancel that hit a commit is not reported as a success", async (t) => {
+Deno.test("cancelling a commit that waits for standbys is not reported as a success", async (t) => {
   const path = await Deno.makeTempFile();
   const sent = { pid: 7, ended: true, waited_for_standbys: false };
   const cancelLogging = (line: string): Promise<unknown> =>
@@ -18,6 +18,7 @@ Deno.test("a cancel that hit a commit is not reported as a success", async (t) =
       () => cancelLogging("WARNING:  canceling wait for synchronous replication"),
       Problem,
     );
+
     await assertWording(t, problem.message);
     assertEquals(await cancelLogging("ERROR:  canceling statement"), sent);
   } finally {

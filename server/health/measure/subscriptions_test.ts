@@ -1,7 +1,10 @@
 import { assertEquals } from "@std/assert";
 import { SubscriptionWatch } from "./subscriptions.ts";
 
-/** One sign every 5 s: `.` receives, `-` does not, `e` receives after a new error, and at a space it is not listed. */
+/**
+ * One sample every 5 s: `.` is receiving, `-` is not, `e` has a new error, and a space is disabled. `F` means
+ * failing.
+ */
 const CASES: readonly (readonly [string, string, string])[] = [
   ["a subscription that receives does not fail, whatever errors it once had", "....", "...."],
   ["a subscription that starts or reconnects does not fail", "--...e...", "........."],
@@ -21,6 +24,7 @@ for (const [name, signs, expected] of CASES) {
       watch.note(sign === " " ? [] : [facts], at * 5000);
       return watch.failing.length > 0 ? "F" : ".";
     });
+
     assertEquals(verdicts.join(""), expected);
   });
 }

@@ -1,3 +1,7 @@
+// Tests the health and metrics endpoints.
+//
+// `withNode()` starts a single node without PostgreSQL, and `ask()` sends it an HTTP request.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
@@ -6,15 +10,17 @@ import { postgresNotReadyReason } from "./probes.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>
+Deno.test("a single node is live, ready and healthy, for GET and HEAD", () =>
   withNode(async ({ ask }) => {
-    const wants: [path: string, body: unknown][] = [["/livez", { live: true }], ["/readyz", { ready: true }], [
-      "/health",
-      { health: "true", reason: "" },
-    ]];
-    for (const [path, want] of wants) {
+    const endpoints: [path: string, body: unknown][] = [
+      ["/livez", { live: true }],
+      ["/readyz", { ready: true }],
+      ["/health", { health: "true", reason: "" }],
+    ];
+
+    for (const [path, expected] of endpoints) {
       const get = await ask("GET", path);
-      assertEquals([get.status, get.body], [200, want]);
+      assertEquals([get.status, get.body], [200, expected]);
       const head = await ask("HEAD", path);
       assertEquals([head.status, head.body], [200, { text: "" }]);
       assertEquals(head.headers.get("content-type"), get.headers.get("content-type"));
@@ -23,7 +29,7 @@ Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>
     }
   }));
 
-Deno.test("metrics are a sound exposition that counts requests, also for unknown paths", () =>
+Deno.test("/metrics is valid Prometheus text and counts requests, including those for unknown paths", () =>
   withNode(async ({ ask }) => {
     await ask("PUT", "/v1/kv/a", { value: "1" });
     await ask("GET", "/v1/kv/b");
@@ -32,6 +38,7 @@ Deno.test("metrics are a sound exposition that counts requests, also for unknown
     const { status, headers, body } = await ask("GET", "/metrics");
     assertEquals(status, 200);
     assertMatch(headers.get("content-type") ?? "", /^text\/plain; version=0\.0\.4/);
+
     const text = String(body.text);
     assertEquals(checkExposition(text), []);
     assertMatch(text, /^pgraft_http_requests_total\{method="PUT",status="2xx"\} 1$/m);
@@ -62,9 +69,11 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", asyn
     { ...standby, state: "streaming" },
     primary(true),
   ];
+
   for (const report of ready) {
     assertEquals(postgresNotReadyReason(report), null);
   }
+
   const reasons = {
     "not started": postgresNotReadyReason("not started"),
     "cloning": postgresNotReadyReason({ ...standby, state: "cloning" }),
@@ -73,17 +82,20 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", asyn
     "a closed standby": postgresNotReadyReason({ ...standby, state: "streaming", isClosed: true }),
     "logins refused": postgresNotReadyReason({ ...standby, state: "streaming", loginsRefused: "a" }),
   };
+
   for (const [name, reason] of Object.entries(reasons)) assert(reason !== null, name);
+
   await assertWording(t, reasons);
 });
 
-Deno.test("what a server has said of its trouble is told to nobody who only asks whether it is ready", async (t) => {
+Deno.test("the readiness reason does not reveal the server's error message", async (t) => {
   const report = {
     state: "stopped",
     primary: null,
     status_message: "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
   } as const;
   const reason = postgresNotReadyReason(report);
+
   assert(reason !== null && !reason.includes("AKIA"));
   await assertWording(t, reason);
 });

@@ -1,3 +1,6 @@
+// Tests the webhook's notifications and outbox. `findingNotifications()` takes the findings already announced, those to
+// announce now, and other current ones that may hide them.
+
 import { assert, assertEquals } from "@std/assert";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { FACTS_MS, type FactsChange, factsWith, measuredWith } from "../../../tests/kits/server/facts_kit.ts";
@@ -19,7 +22,7 @@ import { readLocalState } from "./webhook.ts";
 const assertWording = wordingOf(import.meta.url);
 
 const TARGET = { url: "https://chat.example.com/hooks/KEY", secret: "whsec_a2V5" };
-const ON = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
+const CONFIGURED = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
 
 function finding(
   code: FindingCode,
@@ -42,7 +45,7 @@ function began(id: string, text = ""): WebhookMessage {
 }
 
 Deno.test("a finding is announced when it begins, changes its severity, or is known to have ended", () => {
-  const [low, full, silent] = [finding("disk", "warning"), finding("disk"), finding("node_unreachable")];
+  const [low, full, unreachable] = [finding("disk", "warning"), finding("disk"), finding("node_unreachable")];
   const cases: [
     open: AnnouncedFinding[],
     present: AnnouncedFinding[],
@@ -56,28 +59,30 @@ Deno.test("a finding is announced when it begins, changes its severity, or is kn
     [[full], [full, low], [], []],
     [[full], [], [], ["ended disk n2"]],
     [[full], [], [full], []],
-    [[full], [silent], [], ["began node_unreachable n2"]],
+    [[full], [unreachable], [], ["began node_unreachable n2"]],
     [[full], [], [finding("node_unreachable", "problem", "n3")], ["ended disk n2"]],
   ];
+
   for (const [open, present, others, notification] of cases) {
     assertEquals([...findingNotifications(open, present, others).keys()], notification);
   }
 });
 
-Deno.test("a disk that was relieved a little is told again when it fills up again", () => {
-  let state = ON;
+Deno.test("a finding is announced at every change of its severity", () => {
+  let state = CONFIGURED;
   for (const severity of ["problem", "warning", "problem"] as const) {
     for (const notification of findingNotifications(state.open, [finding("disk", severity)], []).values()) {
       state = applyToWebhook(state, { type: "add", count: state.count, message: { ...began(""), ...notification } });
     }
   }
+
   assertEquals(state.waiting.map(({ severity }) => severity), ["problem", "warning", "problem"]);
 });
 
-Deno.test("a finding is not over while a worse one stands in its place, or keeps it from being seen", () => {
+Deno.test("a finding is not resolved while a worse one replaces or hides it", () => {
   const wraparound = { ...finding("wraparound"), subject: "primary" };
   const ofCluster = (code: FindingCode): AnnouncedFinding => ({ ...finding(code), member: null });
-  const cases: [told: AnnouncedFinding, now: AnnouncedFinding, isOver: boolean][] = [
+  const cases: [announcedBefore: AnnouncedFinding, now: AnnouncedFinding, isOver: boolean][] = [
     [finding("certificate"), finding("certificate_expiry"), false],
     [finding("certificate"), finding("certificate_expiry", "problem", "n3"), true],
     [finding("lag"), finding("server"), false],
@@ -94,8 +99,11 @@ Deno.test("a finding is not over while a worse one stands in its place, or keeps
     [ofCluster("backup_behind"), ofCluster("backup_upload"), false],
     [ofCluster("backup_upload"), ofCluster("backup_key"), true],
   ];
-  const wrong = cases.filter(([told, now, isOver]) => findingNotifications([told], [], [now]).size !== Number(isOver));
-  assertEquals(wrong.map(([told, now]) => `${told.code}, then ${now.code}`), []);
+  const wrong = cases.filter(([announcedBefore, now, isOver]) =>
+    findingNotifications([announcedBefore], [], [now]).size !== Number(isOver)
+  );
+
+  assertEquals(wrong.map(([announcedBefore, now]) => `${announcedBefore.code}, then ${now.code}`), []);
 });
 
 Deno.test("a finding continues on another node only if it has the same subject", () => {
@@ -122,6 +130,7 @@ Deno.test("a finding continues on another node only if it has the same subject",
     [hiddenFrom("a"), hiddenFrom("b"), ["ended hidden_warnings n1"]],
     [primaryFaults, primaryFaults, []],
   ];
+
   for (const [before, after, ended] of cases) {
     const announced = onPrimary(1, before);
     assert(announced.length > 0);
@@ -144,12 +153,12 @@ Deno.test("the routers of each token are announced and resolved separately", () 
   assertEquals([...afterFirstRecovers.keys()], ["ended standalone_router_failing staging"]);
 });
 
-Deno.test("a finding that is shown for a day only is not called over", async (t) => {
+Deno.test("a finding that expires after a day is not announced as resolved", async (t) => {
   const [notification] = findingNotifications([finding("no_redundancy")], [], []).values();
   await assertWording(t, notification?.text);
 });
 
-Deno.test("a primary that opens after a forced one that never did is told with that loss", async (t) => {
+Deno.test("the possible loss of a forced failover that never opened is announced with the next primary", async (t) => {
   const record = (epoch: number, fields: Partial<HistoryRecord> = {}): HistoryRecord =>
     ({
       epoch,
@@ -162,18 +171,24 @@ Deno.test("a primary that opens after a forced one that never did is told with t
       ...fields,
     }) as HistoryRecord;
   const history = [record(1), record(2, { possibleLoss: { kind: "forced" }, openedAtMs: null }), record(3), record(4)];
-  const told = primaryChangeNotifications(history, 1, String);
-  assertEquals(told.map(({ notification, atMs }) => [atMs, notification.severity]), [[3, "problem"], [4, "warning"]]);
-  await assertWording(t, told.map(({ notification }) => notification.text));
+  const announcedBefore = primaryChangeNotifications(history, 1, String);
+
+  assertEquals(announcedBefore.map(({ notification, atMs }) => [atMs, notification.severity]), [[3, "problem"], [
+    4,
+    "warning",
+  ]]);
+  await assertWording(t, announcedBefore.map(({ notification }) => notification.text));
 });
 
 Deno.test("the outbox refuses a former leader's message, is bounded, and moves to a new URL", () => {
-  let state = ON;
+  let state = CONFIGURED;
   for (let count = 0; count <= MAX_WAITING_MESSAGES; count++) {
     state = applyToWebhook(state, { type: "add", count, message: began(`${count}`) });
   }
+
   assertEquals([state.waiting.length, state.dropped, state.open.length], [MAX_WAITING_MESSAGES, 1, 1]);
   assertEquals(applyToWebhook(state, { type: "add", count: 7, message: began("late") }), state);
+
   const failed = applyToWebhook(state, { type: "tried", id: "1", failure: "no" });
   assertEquals(failed, { ...state, failure: "no" });
   assertEquals(applyToWebhook(failed, { type: "set", target: TARGET, epoch: 9 }), state);
@@ -181,10 +196,12 @@ Deno.test("the outbox refuses a former leader's message, is bounded, and moves t
   assertEquals(applyToWebhook(failed, { type: "set", target: null, epoch: 9 }).waiting, []);
 });
 
-Deno.test("a body calls no channel, fits Discord, and has a card only for Teams", () => {
+Deno.test("webhookBody() escapes mentions, fits Discord's limit, and adds a card only for Teams", () => {
   const message = began("1", `<!channel> @everyone ${"x".repeat(3000)}`);
   const { text, content, type } = JSON.parse(webhookBody(message, "chat.example.com"));
+
   assert(text === content && text.length <= 2000 && !/[<@]/.test(text) && type === undefined);
+
   const { attachments } = JSON.parse(webhookBody(message, "a.westus.logic.azure.com"));
   assertEquals(attachments[0].content.body[0].text, text);
 });
@@ -205,5 +222,6 @@ Deno.test("a damaged outbox file is ignored, and the log quotes none of it", asy
     await logging.dispose();
     await Deno.remove(path);
   }
+
   assert(log !== "" && !log.includes("a2V5"), log);
 });
