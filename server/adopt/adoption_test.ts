@@ -72,7 +72,7 @@ function serverFacts(overrides: Partial<AdoptedServerFacts>): AdoptedServerFacts
       ident: "",
     },
     ...{ slots: [], senders: 0, unlogged: [], problems: [] },
-    needs: { major: 17, architecture: "x86_64", bytes: 0, libraries: [], collations: [], tablespaces: [] },
+    requirements: { major: 17, architecture: "x86_64", bytes: 0, libraries: [], collations: [], tablespaces: [] },
     ...overrides,
     running: { ...Object.fromEntries(running), ...overrides.running },
   };
@@ -120,7 +120,7 @@ function draft(scenario: Scenario): Promise<AdoptionDraft> {
   const { source, settings = {}, accepted = [] } = scenario;
   return draftAdoption(fakeMembers(scenario), {
     from: source === "remote" ? { connection: {}, standbys: [] } : null,
-    ...{ patroniService: null, password: null, directory: "/etc/pgraft", given: settings, accepted },
+    ...{ patroniService: null, password: null, directory: "/etc/pgraft", overrides: settings, accepted },
     address: () => Promise.resolve("10.0.0.1"),
   });
 }

@@ -101,7 +101,7 @@ export function listBlockers(
 ): string[] {
   const { server } = primary;
   const { kind } = primary.source;
-  const overrides = request.given;
+  const { overrides } = request;
   const blockers = Object.keys(overrides)
     .filter((name) => isReserved(name, kind))
     .map((name) => `${name} is set by pgraft adopt and cannot be overridden. Remove the option`);

@@ -71,7 +71,7 @@ export function standbyRuleDifferences(
   members: readonly InspectedMember[],
   request: AdoptionRequest,
 ): Difference[] {
-  const overrides = request.given;
+  const { overrides } = request;
   if (overridesHba(overrides)) return [];
 
   const rulesOf = ({ server }: InspectedMember): string =>

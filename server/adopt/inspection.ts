@@ -16,17 +16,17 @@ export async function inspectMembers(
   request: AdoptionRequest,
   attemptId: string,
 ): Promise<InspectedMember[]> {
-  const { from, given, password } = request;
+  const { from, overrides, password } = request;
   const service = request.patroniService;
   if (from !== null) return await inspectRemoteSource(runStep, request, from, attemptId);
 
   // A null member is this machine. Its report tells whether Patroni runs the server.
-  const local = await runStep(null, "inspectSource", { kind: "here", service, given, password });
+  const local = await runStep(null, "inspectSource", { kind: "here", service, overrides, password });
   if (local.source.kind === "local") return [{ ...local, host: await request.address(), id: 1 }];
 
   // The local Patroni has listed the members. Each inspects its own PostgreSQL, with the password in patroni.yml.
   return await fromAllMembers(local.members.map(async (member, index) => {
-    const report = await runStep(member, "inspectSource", { kind: "here", service, given, password: null });
+    const report = await runStep(member, "inspectSource", { kind: "here", service, overrides, password: null });
     const reachedMember = report.name === member.name && report.source.kind === "patroni";
     if (reachedMember) return { ...report, ...member, id: index + 1 };
     throw new Error(
@@ -43,7 +43,7 @@ async function inspectRemoteSource(
   from: NonNullable<AdoptionRequest["from"]>,
   attemptId: string,
 ): Promise<InspectedMember[]> {
-  const { given, password, attempt = null } = request;
+  const { overrides, password, attempt = null } = request;
   const hosts = [await request.address(), ...from.standbys];
   if (new Set(hosts).size < hosts.length) {
     throw new Error("A host is listed twice. List each standby once in --standbys, and omit this host");
@@ -51,7 +51,7 @@ async function inspectRemoteSource(
   const report = await runStep(null, "inspectSource", {
     kind: "remote",
     connection: from.connection,
-    given,
+    overrides,
     password,
     attempt,
   });

@@ -70,7 +70,7 @@ const PLAN = v.object({
   /** The arguments of each `pgraft ctl node tags`. */
   tags: v.array(STRING_LIST),
   /** The operator's settings, and the differences that were accepted. A cut-over needs them again. */
-  given: STRING_MAP,
+  overrides: STRING_MAP,
   accepted: STRING_LIST,
 });
 
@@ -124,7 +124,7 @@ const SERVER_FACTS = v.object({
   senders: v.number(),
   /** Some of the unlogged tables and sequences. */
   unlogged: STRING_LIST,
-  needs: REQUIREMENTS,
+  requirements: REQUIREMENTS,
   problems: STRING_LIST,
 });
 
@@ -145,12 +145,12 @@ const PASSWORD = v.nullable(v.string());
 
 const INSPECT_REQUEST = v.variant("kind", [
   /** A source on this machine. `service` is Patroni's unit, or null to detect it. */
-  v.object({ kind: v.literal("here"), service: v.nullable(SAFE_ARGUMENT), given: STRING_MAP, password: PASSWORD }),
+  v.object({ kind: v.literal("here"), service: v.nullable(SAFE_ARGUMENT), overrides: STRING_MAP, password: PASSWORD }),
   /** With `attempt`, the member uses the password that it stored for that attempt. */
   v.object({
     kind: v.literal("remote"),
     connection: STRING_MAP,
-    given: STRING_MAP,
+    overrides: STRING_MAP,
     password: PASSWORD,
     attempt: v.nullable(v.string()),
   }),

@@ -91,7 +91,7 @@ export function nodeConfigOf(
   members: readonly InspectedMember[],
   request: AdoptionRequest,
 ): Imported {
-  const overrides = request.given;
+  const { overrides } = request;
   const raftPort = parseHostPort(overrides["raft.listen"] ?? "")?.port ?? PORTS.raft;
   const nodeDir = overrides["node.data_dir"] ?? NODE_SETTINGS.dataDir.default ?? "";
   const clusterSettings: Record<string, string> = {

@@ -49,7 +49,7 @@ function futureValues({ server, config, machine }: Comparison): Map<string, stri
   const { node, cluster, postgresql } = config;
   const { parameters, dataDir, listen } = postgresql;
   // `least` holds the minimum limits that a standby must match. A primary has none.
-  const inputs = { parameters, least: new Map(), major: server.needs.major };
+  const inputs = { parameters, least: new Map(), major: server.requirements.major };
   const runDir = `${node.dataDir}/run`;
   const tls = postgresql.tlsCert === null ? {} : tlsSettings({ runDir });
   // Later entries take precedence. Values that the node chooses at run time are described in words.

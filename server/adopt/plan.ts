@@ -48,7 +48,7 @@ export interface AdoptionDraft {
  * @throws {Error} If the source cannot be inspected. Any other problem is returned among the draft's blockers.
  */
 export async function draftAdoption(runStep: RunMemberStep, request: AdoptionRequest): Promise<AdoptionDraft> {
-  const { given, accepted, attempt } = request;
+  const { overrides, accepted, attempt } = request;
   // When the checks are repeated for a prepared attempt, it keeps its ID, from which its slots are named.
   const id = attempt ?? crypto.randomUUID();
   const members = await inspectMembers(runStep, request, id);
@@ -67,7 +67,7 @@ export async function draftAdoption(runStep: RunMemberStep, request: AdoptionReq
   const machines = await checkMachines(runStep, nodes, request);
   const machine = present(machines[0], "the primary's machine");
   const differences = [
-    ...listDifferences({ source: kind, server, config, machine, overrides: given }),
+    ...listDifferences({ source: kind, server, config, machine, overrides }),
     ...standbyRuleDifferences(primary, members, request),
   ];
   const unaccepted = differences.filter(({ name, risk }) => risk !== null && !accepted.includes(name));
@@ -93,7 +93,7 @@ export async function draftAdoption(runStep: RunMemberStep, request: AdoptionReq
     systemId,
     timeline,
     tags: tagCommandsOf(members),
-    given,
+    overrides,
     accepted,
   };
   const ports = listenersOf(config).map(({ section, key, address }) =>

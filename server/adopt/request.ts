@@ -15,7 +15,7 @@ export interface AdoptionRequest {
   /** The configuration directory. */
   readonly directory: string;
   /** The settings from the command line. They apply to all nodes. */
-  readonly given: SettingTexts;
+  readonly overrides: SettingTexts;
   /** The names of the risky differences that the operator accepts. */
   readonly accepted: readonly string[];
   /** Returns this machine's address, and may prompt for it. Not called for Patroni, which knows the address. */

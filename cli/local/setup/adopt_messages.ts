@@ -57,7 +57,7 @@ export function formatAdoptionOutcome(outcome: AdoptionOutcome, directory: strin
     );
   }
 
-  const failureDomain = { zone: plan.given["node.zone"], site: plan.given["node.site"] };
+  const failureDomain = { zone: plan.overrides["node.zone"], site: plan.overrides["node.site"] };
   const needsRoot = io.isRoot || directory === DEFAULT_CONFIG_DIRECTORY;
   const sudo = needsRoot ? "sudo " : "";
   lines.push(...formatJoinLines({ host: plan.primary.host, configFile, tokens }, failureDomain, sudo));

@@ -118,7 +118,7 @@ export async function readAdoptionRequest(
     patroniService: options.patroniService,
     password: await readPassword(options, source?.password, io),
     directory,
-    given: settings,
+    overrides: settings,
     accepted: options.accept?.split(",").map((name) => name.trim()) ?? [],
     // A function, so that the operator is asked only if the adoption needs the address.
     address: async () => options.address ?? await promptForAddress(createPrompt(io, options)),

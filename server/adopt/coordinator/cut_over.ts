@@ -29,14 +29,14 @@ export function redraft(
   { source }: AdoptionRecord,
   request: AdoptionRequest,
 ): Promise<AdoptionDraft> {
-  const { id, primary, standbys, given, accepted } = attempt.plan;
+  const { id, primary, standbys, overrides, accepted } = attempt.plan;
   if (source.kind !== "remote" || attempt.localName !== primary.name) {
     throw new Error("Run the cutover on the host where you ran pgraft adopt --from");
   }
   return draftAdoption(attempt.transport.runStep, {
     ...request,
     from: { connection: source.connection, standbys: standbys.map(({ host }) => host) },
-    given,
+    overrides,
     accepted: [...accepted, ...request.accepted],
     address: () => Promise.resolve(primary.host),
     attempt: id,

@@ -27,7 +27,7 @@ import { runOnMember } from "./machine.ts";
 /** Disk space needed beyond the size of the data, for WAL and for growth during the base backup. */
 const SPARE = { share: 0.1, bytes: 256 * 2 ** 20 };
 
-type Requirements = AdoptedServerFacts["needs"];
+type Requirements = AdoptedServerFacts["requirements"];
 
 /** How much data will be written to the file system that contains `path`. */
 interface DiskDemand {

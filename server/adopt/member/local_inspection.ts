@@ -25,7 +25,7 @@ import { showUnit } from "./services.ts";
 export async function inspectLocalServer(
   input: StepInput<"inspectSource">,
 ): Promise<SourceReport> {
-  const overrides = input.given;
+  const { overrides } = input;
   const pid = await findPostmaster(overrides["postgresql.data_dir"]);
   const unit = await findUnit(pid);
   const user = await findProcessOwner(pid);

@@ -94,7 +94,7 @@ function replicaChecks(
   { source, server, password, isPrepared }: StepInput<"checkMachine">,
 ): Check[] {
   if (source.kind !== "remote") return [];
-  const { needs, systemId } = server;
+  const { requirements, systemId } = server;
   const { binDir, dataDir } = config.postgresql;
   const { arch } = Deno.build;
   const replicationProblems = async (): Promise<string[]> => {
@@ -107,19 +107,19 @@ function replicaChecks(
     ];
   };
   const architectureProblems = (): string[] => {
-    if (needs.architecture === arch) return [];
+    if (requirements.architecture === arch) return [];
     return [
-      `The source server runs on ${needs.architecture}, but this host runs on ${arch}. ` +
+      `The source server runs on ${requirements.architecture}, but this host runs on ${arch}. ` +
       "Migrate with logical replication instead",
     ];
   };
 
   const checks: Check[] = [
     architectureProblems,
-    async () => await installationProblems(needs, await findBinaries(binDir, needs.major)),
+    async () => await installationProblems(requirements, await findBinaries(binDir, requirements.major)),
   ];
   // At a cut-over the base backup has been taken already.
-  if (!isPrepared) checks.push(replicationProblems, () => storageProblems(needs, dataDir));
+  if (!isPrepared) checks.push(replicationProblems, () => storageProblems(requirements, dataDir));
   return checks;
 }
 
@@ -138,7 +138,7 @@ export async function checkMember(
   // pg_wal may be a link to another disk. It does not exist before a remote source has been copied.
   const realWalDir = await Deno.realPath(join(postgresql.dataDir, "pg_wal")).catch(nullIfSystemError);
   const walDir = realWalDir ?? postgresql.dataDir;
-  const directories = [postgresql.dataDir, walDir, ...server.needs.tablespaces.map(({ location }) => location)];
+  const directories = [postgresql.dataDir, walDir, ...server.requirements.tablespaces.map(({ location }) => location)];
   if (await usesPgraftService(files.directory)) {
     problems.push(...await problemsOf(() => pgraftServiceProblems(postgresql.osUser, directories)));
   }
@@ -149,7 +149,7 @@ export async function checkMember(
     () => isPrepared ? [] : nodeDirProblems(config),
     () => parentDirProblems(postgresql.dataDir),
     () => checkPorts(config, source.kind),
-    () => checkPostgresVersion(config, server.needs.major),
+    () => checkPostgresVersion(config, server.requirements.major),
     () => settingProblems(config),
     () => verifyCertificate(config),
     ...replicaChecks(config, input),

@@ -219,7 +219,7 @@ export async function inspectServer(server: ForeignServer): Promise<AdoptedServe
     slots: facts.slots,
     senders: facts.senders,
     unlogged: databases.flatMap(({ unlogged }) => unlogged).slice(0, MAX_UNLOGGED),
-    needs: {
+    requirements: {
       major,
       architecture: / on (\w+)-[\w-]*linux/.exec(facts.platform)?.[1] ?? "a system other than Linux",
       bytes: internalTablespaces.reduce((sum, { bytes }) => sum + bytes, 0),

@@ -36,7 +36,7 @@ export async function inspectRemoteServer(
   input: Extract<StepInput<"inspectSource">, { kind: "remote" }>,
 ): Promise<SourceReport> {
   const { connection, password, attempt } = input;
-  const overrides = input.given;
+  const { overrides } = input;
   const callingUser = Deno.uid() === 0 ? null : currentUserAndGroup().user;
   const user = overrides["postgresql.os_user"] ?? callingUser ?? POSTGRESQL_SETTINGS.osUser.default ?? "";
   continueAs(user);
@@ -46,13 +46,13 @@ export async function inspectRemoteServer(
   if (attempt !== null) keywords["passfile"] = join(workDirOf(await files.config()), PASS_FILE);
   const { dir } = await findBinaries(overrides["postgresql.bin_dir"] ?? null);
   const server = await inspectServer(new ForeignServer(dir, keywords, password));
-  const tablespaces = server.needs.tablespaces.map(({ location }) => location);
+  const tablespaces = server.requirements.tablespaces.map(({ location }) => location);
   return {
     name: "",
     user,
     source: { kind: "remote", connection, slot: "", tablespaces },
     server,
-    node: { settings: { "postgresql.version": String(server.needs.major) }, notes: [] },
+    node: { settings: { "postgresql.version": String(server.requirements.major) }, notes: [] },
     members: [],
     tags: {},
     problems: server.isPrimary ? [] : ["The source server is a standby. Specify the URL of its primary"],
