@@ -10,16 +10,16 @@ function validated(text: string): string {
 }
 
 Deno.test("render() writes counters and gauges with their headers", () => {
-  const registry = new MetricRegistry();
-  const counter = registry.counter({ name: "pgraft_jobs_total", help: "Jobs" });
-  const level = registry.gauge({ name: "pgraft_level", help: "Level" });
+  const metrics = new MetricRegistry();
+  const counter = metrics.counter({ name: "pgraft_jobs_total", help: "Jobs" });
+  const level = metrics.gauge({ name: "pgraft_level", help: "Level" });
   counter.add();
   counter.add(2.5);
   level.set(7);
   level.add(-9);
 
   assertEquals(
-    validated(registry.render()),
+    validated(metrics.render()),
     `# HELP pgraft_jobs_total Jobs
 # TYPE pgraft_jobs_total counter
 pgraft_jobs_total 3.5
@@ -31,12 +31,12 @@ pgraft_level -2
 });
 
 Deno.test("render() writes cumulative histogram buckets with inclusive bounds", () => {
-  const registry = new MetricRegistry();
-  const sizes = registry.histogram({ name: "pgraft_size_bytes", help: "Sizes", bounds: [1, 10] });
+  const metrics = new MetricRegistry();
+  const sizes = metrics.histogram({ name: "pgraft_size_bytes", help: "Sizes", bounds: [1, 10] });
   for (const size of [0.5, 1, 2, 10, 11]) sizes.observe(size);
 
   assertEquals(
-    validated(registry.render()),
+    validated(metrics.render()),
     `# HELP pgraft_size_bytes Sizes
 # TYPE pgraft_size_bytes histogram
 pgraft_size_bytes_bucket{le="1"} 2
@@ -49,15 +49,15 @@ pgraft_size_bytes_count 5
 });
 
 Deno.test("render() writes one series for each combination of label values", () => {
-  const registry = new MetricRegistry();
-  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route", "method"] });
+  const metrics = new MetricRegistry();
+  const calls = metrics.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route", "method"] });
   calls.with({ method: "GET", route: "/a" }).add();
   calls.with({ route: "/b", method: "GET" }).add();
   calls.with({ route: "/a", method: "GET" }).add();
-  const times = registry.histograms({ name: "pgraft_time_seconds", help: "Times", labels: ["route"], bounds: [1] });
+  const times = metrics.histograms({ name: "pgraft_time_seconds", help: "Times", labels: ["route"], bounds: [1] });
   times.with({ route: "/a" }).observe(2);
 
-  const text = validated(registry.render());
+  const text = validated(metrics.render());
   assertStringIncludes(text, 'calls_total{route="/a",method="GET"} 2\n');
   assertStringIncludes(text, 'calls_total{route="/b",method="GET"} 1\n');
   assertStringIncludes(text, 'seconds_bucket{route="/a",le="1"} 0\n');
@@ -66,18 +66,18 @@ Deno.test("render() writes one series for each combination of label values", () 
 });
 
 Deno.test("render() escapes help texts and label values", () => {
-  const registry = new MetricRegistry();
-  const named = registry.gauges({ name: "pgraft_named", help: 'A \\ and "\na line', labels: ["name"] });
+  const metrics = new MetricRegistry();
+  const named = metrics.gauges({ name: "pgraft_named", help: 'A \\ and "\na line', labels: ["name"] });
   named.with({ name: 'a\\b"c\nd},e \ud800' }).set(1);
 
-  const text = validated(registry.render());
+  const text = validated(metrics.render());
   assertStringIncludes(text, '# HELP pgraft_named A \\\\ and "\\na line\n');
   assertStringIncludes(text, '{name="a\\\\b\\"c\\nd},e \ufffd"} 1\n');
 });
 
 Deno.test("render() writes special and large numbers in Prometheus' notation", () => {
-  const registry = new MetricRegistry();
-  const gauge = registry.gauge({ name: "pgraft_number", help: "A number" });
+  const metrics = new MetricRegistry();
+  const gauge = metrics.gauge({ name: "pgraft_number", help: "A number" });
   const table: readonly (readonly [number, string])[] = [
     [Infinity, "+Inf"],
     [-Infinity, "-Inf"],
@@ -89,14 +89,14 @@ Deno.test("render() writes special and large numbers in Prometheus' notation", (
 
   for (const [value, written] of table) {
     gauge.set(value);
-    assertStringIncludes(validated(registry.render()), `\npgraft_number ${written}\n`);
+    assertStringIncludes(validated(metrics.render()), `\npgraft_number ${written}\n`);
   }
 });
 
 Deno.test("read() calls its source once per rendering for all of its metrics", () => {
-  const registry = new MetricRegistry();
+  const metrics = new MetricRegistry();
   let sourceReads = 0;
-  registry.read(() => ++sourceReads, [
+  metrics.read(() => ++sourceReads, [
     { name: "pgraft_a", help: "A", type: "gauge", read: (n) => n },
     { name: "pgraft_b_total", help: "B", type: "counter", read: (n) => n },
     { name: "pgraft_c", help: "C", type: "gauge", read: () => null },
@@ -104,8 +104,8 @@ Deno.test("read() calls its source once per rendering for all of its metrics", (
   ]);
   assertEquals(sourceReads, 0);
 
-  registry.render();
-  const text = validated(registry.render());
+  metrics.render();
+  const text = validated(metrics.render());
 
   assertEquals(sourceReads, 2);
   assertStringIncludes(text, "\npgraft_a 2\n");
@@ -115,21 +115,21 @@ Deno.test("read() calls its source once per rendering for all of its metrics", (
 });
 
 Deno.test("read() leaves its metrics out while there is no source", () => {
-  const registry = new MetricRegistry();
-  registry.read((): number | null => null, [{ name: "pgraft_a", help: "A", type: "gauge", read: (n) => n }]);
+  const metrics = new MetricRegistry();
+  metrics.read((): number | null => null, [{ name: "pgraft_a", help: "A", type: "gauge", read: (n) => n }]);
 
-  assertEquals(registry.render(), "");
+  assertEquals(metrics.render(), "");
 });
 
 Deno.test("with() merges the series beyond the limit into one", () => {
-  const registry = new MetricRegistry();
-  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
+  const metrics = new MetricRegistry();
+  const calls = metrics.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
   for (let i = 0; i < MAX_SERIES + 5; i++) {
     calls.with({ route: `/${i}` }).add();
   }
   calls.with({ route: "/0" }).add();
 
-  const text = validated(registry.render());
+  const text = validated(metrics.render());
   const [headerLines, otherSeries, afterLastNewline] = [2, 1, 1];
   assertEquals(text.split("\n").length, headerLines + MAX_SERIES + otherSeries + afterLastNewline);
   assertStringIncludes(text, '{route="other"} 5\n');
@@ -137,25 +137,25 @@ Deno.test("with() merges the series beyond the limit into one", () => {
 });
 
 Deno.test("a registry rejects duplicate names and invalid definitions", () => {
-  const registry = new MetricRegistry();
-  registry.gauge({ name: "pgraft_taken", help: "Taken" });
+  const metrics = new MetricRegistry();
+  metrics.gauge({ name: "pgraft_taken", help: "Taken" });
   const registrations: readonly (() => unknown)[] = [
-    () => registry.counter({ name: "pgraft_taken", help: "Counter" }),
-    () => registry.gauge({ name: "pgraft_taken", help: "Again" }),
-    () => registry.gauge({ name: "pgraft_mute", help: "" }),
-    () => registry.gauges({ name: "pgraft_g", help: "G", labels: ["le"] }),
-    () => registry.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [2, 1] }),
-    () => registry.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [1, Infinity] }),
-    () => registry.read(() => 1, [{ name: "pgraft_taken", help: "Read", type: "gauge", read: (n) => n }]),
+    () => metrics.counter({ name: "pgraft_taken", help: "Counter" }),
+    () => metrics.gauge({ name: "pgraft_taken", help: "Again" }),
+    () => metrics.gauge({ name: "pgraft_mute", help: "" }),
+    () => metrics.gauges({ name: "pgraft_g", help: "G", labels: ["le"] }),
+    () => metrics.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [2, 1] }),
+    () => metrics.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [1, Infinity] }),
+    () => metrics.read(() => 1, [{ name: "pgraft_taken", help: "Read", type: "gauge", read: (n) => n }]),
   ];
 
   for (const register of registrations) assertThrows(register, InvariantError);
 });
 
 Deno.test("a counter rejects negative values and NaN, and a histogram rejects NaN", () => {
-  const registry = new MetricRegistry();
-  const counter = registry.counter({ name: "pgraft_jobs_total", help: "Jobs" });
-  const times = registry.histogram({ name: "pgraft_time_seconds", help: "Times", bounds: [1] });
+  const metrics = new MetricRegistry();
+  const counter = metrics.counter({ name: "pgraft_jobs_total", help: "Jobs" });
+  const times = metrics.histogram({ name: "pgraft_time_seconds", help: "Times", bounds: [1] });
 
   assertThrows(() => counter.add(-1), InvariantError);
   assertThrows(() => counter.add(NaN), InvariantError);
@@ -163,17 +163,17 @@ Deno.test("a counter rejects negative values and NaN, and a histogram rejects Na
 });
 
 Deno.test("scrape() returns all metrics, including those of a source that has no value yet", () => {
-  const registry = new MetricRegistry();
-  registry.counter({ name: "pgraft_jobs_total", help: "Jobs" }).add(2);
-  const levels = registry.gauges({ name: "pgraft_level", help: "Level", labels: ["node"] });
+  const metrics = new MetricRegistry();
+  metrics.counter({ name: "pgraft_jobs_total", help: "Jobs" }).add(2);
+  const levels = metrics.gauges({ name: "pgraft_level", help: "Level", labels: ["node"] });
   levels.with({ node: "a" }).set(7);
-  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] });
+  metrics.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] });
   let source: number | null = null;
-  registry.read(() => source, [{ name: "pgraft_term", help: "Term", type: "gauge", read: (value) => value }]);
+  metrics.read(() => source, [{ name: "pgraft_term", help: "Term", type: "gauge", read: (value) => value }]);
 
   /** Each metric as its name, its type, and its samples as [label pairs, value]. */
   const read = (): unknown[] =>
-    registry.scrape().map(({ name, type, samples }) => {
+    metrics.scrape().map(({ name, type, samples }) => {
       return [name, type, samples.map(({ pairs, value }) => [pairs, value])];
     });
 
@@ -189,15 +189,15 @@ Deno.test("scrape() returns all metrics, including those of a source that has no
 });
 
 Deno.test("reset() zeroes counters and histograms, but not gauges", () => {
-  const registry = new MetricRegistry();
-  registry.counter({ name: "pgraft_jobs_total", help: "Jobs" }).add(2);
-  registry.gauge({ name: "pgraft_level", help: "Level" }).set(7);
-  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
+  const metrics = new MetricRegistry();
+  metrics.counter({ name: "pgraft_jobs_total", help: "Jobs" }).add(2);
+  metrics.gauge({ name: "pgraft_level", help: "Level" }).set(7);
+  const calls = metrics.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
   calls.with({ route: "/a" }).add();
-  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] }).observe(5);
+  metrics.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] }).observe(5);
 
-  registry.reset();
-  const text = validated(registry.render());
+  metrics.reset();
+  const text = validated(metrics.render());
 
   for (
     const line of [
@@ -211,12 +211,12 @@ Deno.test("reset() zeroes counters and histograms, but not gauges", () => {
 });
 
 Deno.test("samples() returns a histogram's buckets, sum and count", () => {
-  const registry = new MetricRegistry();
+  const metrics = new MetricRegistry();
   const name = "pgraft_wait_seconds";
 
-  registry.histogram({ name, help: "Waits", bounds: [1] }).observe(2);
+  metrics.histogram({ name, help: "Waits", bounds: [1] }).observe(2);
 
-  assertEquals(registry.samples(), [
+  assertEquals(metrics.samples(), [
     { name: `${name}_bucket`, pairs: [["le", "1"]], value: 0 },
     { name: `${name}_bucket`, pairs: [["le", "+Inf"]], value: 1 },
     { name: `${name}_sum`, pairs: [], value: 2 },
