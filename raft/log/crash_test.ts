@@ -185,7 +185,7 @@ Deno.test("a second crash during recovery loses nothing", async () => {
     const repaired = duringRecovery.splice(0);
 
     for (const [step, disk] of repaired.entries()) {
-      await assertSurvives(disk, allowedStates(point), `moment ${index}, mend ${step}`);
+      await assertSurvives(disk, allowedStates(point), `crash point ${index}, repair step ${step}`);
     }
     await store.close();
   }
