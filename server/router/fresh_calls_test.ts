@@ -2,26 +2,63 @@ import { assertEquals, assertRejects } from "@std/assert";
 import type { Clock } from "../../base/mod.ts";
 import { shareFreshCalls } from "./fresh_calls.ts";
 
-Deno.test("shareFreshCalls() serves concurrent callers with one call, and spaces calls even after a failure", async () => {
-  const calls: number[] = [];
-  let nowMs = 1000;
-  const clock: Clock = {
+const INTERVAL_MS = 20;
+
+/** A clock that starts at 0, and jumps ahead instead of waiting. */
+function createInstantClock(): Clock {
+  let nowMs = 0;
+  return {
     nowMs: () => nowMs,
-    after: (ms, run) => {
-      nowMs += ms;
+    after: (delayMs, run) => {
+      nowMs += delayMs;
       queueMicrotask(run);
       return { cancel: () => {} };
     },
   };
-  const failSecondCall = () =>
-    calls.push(nowMs) === 2 ? Promise.reject(new Error("No answer")) : Promise.resolve(calls.length);
-  const pauseMs = 20;
-  const sharedCall = shareFreshCalls(failSecondCall, clock, pauseMs);
+}
 
-  const concurrentResults = await Promise.all(Array.from({ length: 1000 }, sharedCall));
-  assertEquals(new Set(concurrentResults), new Set([1]));
+/** Returns a query whose results are 1, 2, 3 and so on, which shows a caller whose result it has received. */
+function createCountingQuery(): () => Promise<number> {
+  let count = 0;
+  return () => {
+    count += 1;
+    return Promise.resolve(count);
+  };
+}
 
-  await assertRejects(sharedCall);
-  assertEquals(await sharedCall(), 3);
-  assertEquals(calls, [1000, 1020, 1040]);
+Deno.test("shareFreshCalls() serves concurrent callers with one call", async () => {
+  const sharedQuery = shareFreshCalls(createCountingQuery(), createInstantClock(), INTERVAL_MS);
+
+  const results = await Promise.all([sharedQuery(), sharedQuery(), sharedQuery()]);
+
+  assertEquals(results, [1, 1, 1]);
+});
+
+Deno.test("shareFreshCalls() never gives a later caller an earlier result", async () => {
+  const sharedQuery = shareFreshCalls(createCountingQuery(), createInstantClock(), INTERVAL_MS);
+
+  const first = await sharedQuery();
+  const second = await sharedQuery();
+
+  assertEquals(first, 1);
+  assertEquals(second, 2);
+});
+
+Deno.test("shareFreshCalls() leaves the interval between calls, even after a failure", async () => {
+  const clock = createInstantClock();
+  const startTimesMs: number[] = [];
+  let isFailing = false;
+  const query = (): Promise<void> => {
+    startTimesMs.push(clock.nowMs());
+    return isFailing ? Promise.reject(new Error("No answer")) : Promise.resolve();
+  };
+  const sharedQuery = shareFreshCalls(query, clock, INTERVAL_MS);
+
+  await sharedQuery();
+  isFailing = true;
+  await assertRejects(sharedQuery, Error, "No answer");
+  isFailing = false;
+  await sharedQuery();
+
+  assertEquals(startTimesMs, [0, INTERVAL_MS, 2 * INTERVAL_MS]);
 });
