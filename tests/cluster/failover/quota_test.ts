@@ -1,78 +1,111 @@
 /**
- * Tests nodes that share a tight CPU quota with busy PostgreSQL backends, as in a Kubernetes pod.
+ * Tests three nodes that each share a tight CPU quota with busy PostgreSQL backends, as in a Kubernetes pod.
+ *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary
+ * of a later one, and `settled()` until all standbys stream. The `ledger` is a set of clients that insert rows, and
+ * record which were acknowledged. The steps of a test share its cluster, and run in order until one fails.
  *
  * @module
  */
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { readProcessStat } from "../../../base/mod.ts";
+import { present, readProcessStat } from "../../../base/mod.ts";
 import { symptomsOf } from "../../../server/health/findings/symptoms.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
-import { checkLedger, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { checkLedger, type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertLedgerIntact } from "../../kits/postgres/scenario_kit.ts";
+import { orderedSteps } from "../ordered_steps.ts";
 import { Pods, startBusyClients } from "./pods.ts";
 
-const CORES = 0.15;
+const THROTTLED_CORES = 0.15;
+const NORMAL_CORES = 0.5;
 const BUSY_BACKENDS = 30;
+const LOWEST_PRIORITY = 19;
+/** So many acknowledged rows show that writes work. */
 const ROWS = 30;
+/** Everything is slow while the nodes are throttled. */
 const TIMEOUT_MS = 240_000;
+const PATIENT_CLIENTS = { everyMs: 200, connectMs: 30_000, statementMs: 30_000 };
 
 async function canCreateCgroups(): Promise<boolean> {
   await using pods = await Pods.make();
   return pods !== null;
 }
 
-Deno.test({
-  name: "CPU throttling is reported and causes no failover, but a frozen primary is still replaced (needs cgroups)",
-  ignore: !await canCreateCgroups(),
-}, async () => {
+/** Runs a function while the quota is low and busy backends use all of it. */
+async function whileThrottled(pods: Pods, cluster: PgCluster, run: () => Promise<void>): Promise<void> {
+  pods.limit(THROTTLED_CORES);
+  await using load = startBusyClients(cluster, BUSY_BACKENDS);
+  try {
+    await until(() => load.busy() === BUSY_BACKENDS || null, { what: "all backends are busy", timeoutMs: TIMEOUT_MS });
+    await run();
+  } finally {
+    pods.limit(NORMAL_CORES);
+  }
+}
+
+/** Waits until the status on `observer` says that `throttled` lacks CPU time, and returns that text. */
+function untilCpuShortageReported(observer: PgNode, throttled: PgNode): Promise<string> {
+  return until(async () => {
+    const { findings } = okValue(await observer.agent.client.request("GET", "/v1/cluster")) as ClusterJson;
+    const symptom = symptomsOf(findings).find(({ code, member_id }) => code === "cpu" && member_id === throttled.id);
+    return symptom?.text ?? null;
+  }, { what: "the status names the cause" });
+}
+
+Deno.test("a cluster under a tight CPU quota (needs cgroups)", { ignore: !await canCreateCgroups() }, async (t) => {
+  const step = orderedSteps(t);
   await using pods = await Pods.make();
   assert(pods);
+  // In a pod, the agent may not raise its own priority.
+  const options = { command: pods.command, flags: { "node-nice": "0" }, areServices: true };
 
-  // A pod may not raise its priority.
-  await withPgCluster({ command: pods.command, flags: { "node-nice": "0" }, areServices: true }, async (cluster) => {
+  await withPgCluster(options, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
-    const [standby] = await cluster.standbys();
-    assert(standby);
+    const standby = present((await cluster.standbys())[0], "a standby");
     await cluster.transferLeadership(primary.agent);
-    // PostgreSQL runs at the lowest priority instead, so that the agent still gets CPU time.
-    assertEquals(new Set(primary.processes().flatMap((pid) => readProcessStat(pid)?.nice ?? [])), new Set([19]));
 
-    await using ledger = startLedger({
-      hosts: cluster.routers(),
-      everyMs: 200,
-      connectMs: 30_000,
-      statementMs: 30_000,
+    await step("runs PostgreSQL at the lowest priority, so that the agent gets CPU time", () => {
+      const niceValues = primary.processes().flatMap((pid) => readProcessStat(pid)?.nice ?? []);
+
+      assertEquals(new Set(niceValues), new Set([LOWEST_PRIORITY]));
     });
+
+    await using ledger = startLedger({ hosts: cluster.routers(), ...PATIENT_CLIENTS });
     await ledger.untilAcknowledged(ROWS);
 
-    {
-      pods.limit(CORES);
-      await using load = startBusyClients(cluster, BUSY_BACKENDS);
-      using stack = new DisposableStack();
-      stack.defer(() => pods.limit(0.5));
-      await until(() => load.busy() === BUSY_BACKENDS || null, {
-        what: "all backends are busy",
-        timeoutMs: TIMEOUT_MS,
+    await whileThrottled(pods, cluster, async () => {
+      await step("keeps acknowledging commits", () => ledger.untilAcknowledged(ROWS, TIMEOUT_MS));
+
+      await step("reports the throttling in its status", async () => {
+        const text = await untilCpuShortageReported(standby, primary);
+
+        assertMatch(text, /CPU limit \(throttled at 0.15 cores/);
       });
-      await ledger.untilAcknowledged(ROWS, TIMEOUT_MS);
 
-      const { text } = await until(async () => {
-        const { findings } = okValue(await standby.agent.client.request("GET", "/v1/cluster")) as ClusterJson;
-        return symptomsOf(findings).find((symptom) => symptom.code === "cpu" && symptom.member_id === primary.id) ??
-          null;
-      }, { what: "the status names the cause" });
-      assertMatch(text, /CPU limit \(throttled at 0.15 cores/);
-      assertEquals((await cluster.untilWritable()).epoch, epoch);
+      await step("keeps its slow primary", async () => {
+        const current = await cluster.untilWritable();
 
-      primary.freeze();
-      await cluster.untilWritable(epoch, TIMEOUT_MS);
-      await primary.kill();
-      await ledger.untilAcknowledged(2, TIMEOUT_MS);
-      assertEquals((await cluster.untilWritable()).epoch, epoch + 1);
-    }
+        assertEquals(current.epoch, epoch);
+      });
 
-    primary.restart();
-    assertLedgerIntact(await checkLedger(cluster, ledger));
+      await step("replaces a frozen primary in a single failover", async () => {
+        primary.freeze();
+        await cluster.untilWritable(epoch, TIMEOUT_MS);
+        // This releases the clients that still wait for the frozen node.
+        await primary.kill();
+        await ledger.untilAcknowledged(2, TIMEOUT_MS);
+
+        const current = await cluster.untilWritable();
+        assertEquals(current.epoch, epoch + 1);
+      });
+    });
+
+    await step("has lost no acknowledged row", async () => {
+      primary.restart();
+
+      assertLedgerIntact(await checkLedger(cluster, ledger));
+    });
   });
 });

@@ -1,20 +1,40 @@
 /**
- * Tests nodes that rejoin by a rewind or a clone. `runScenarios()` runs each scenario as a step under write load, and
- * then checks that no acknowledged row is lost.
+ * Tests nodes that rejoin by a rewind (pg_rewind) or a clone (a new copy of the data directory).
+ *
+ * A cluster has three nodes unless `size` says otherwise. A witness is an extra node that only votes in Raft. A node is
+ * PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and `restart()`
+ * starts the agent again. An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary of a later
+ * one, and `settled()` until all standbys stream. The steps of a test share its cluster, and run in order until one
+ * fails. Each scenario runs while clients insert rows (`ledger`), and fails if an acknowledged row is lost. `before` is
+ * the primary and the epoch at its start.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch } from "@std/assert";
-import { sendSignal } from "../../../base/mod.ts";
+import { assert, assertEquals, assertGreater, assertMatch } from "@std/assert";
+import { pathExists, present, sendSignal } from "../../../base/mod.ts";
 import { type NodeClientResult, until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { commandLineOf, type PgNode, processesNaming, withPgCluster } from "../../kits/postgres/mod.ts";
-import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import {
+  commandLineOf,
+  type PgCluster,
+  type PgClusterOptions,
+  type PgNode,
+  processesNaming,
+  withPgCluster,
+} from "../../kits/postgres/mod.ts";
+import {
+  CHANGE_TIMEOUT_MS,
+  type PgTestScenario,
+  runScenarios,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
+import { testSteps } from "../ordered_steps.ts";
 
 /** Enough data to make a rewind take a while. */
 const CREATE_LARGE_TABLE = "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
 const UPDATE_LARGE_TABLE = "update much set text = repeat('y', 500)";
+const CREATE_TIMEOUT_MS = 60_000;
 
 /** Returns the PID of a node's pg_rewind, or null. Ignores dry runs. */
 function rewindPidOf({ dataDir }: PgNode): number | null {
@@ -24,146 +44,165 @@ function rewindPidOf({ dataDir }: PgNode): number | null {
   }) ?? null;
 }
 
-const SCENARIOS: readonly PgTestScenario[] = [
-  ["a rewind is killed midway, and the node is cloned instead", async (scenario) => {
-    const { before: { primary } } = scenario;
-    await primary.query(CREATE_LARGE_TABLE, 60_000);
-    await killWithUnreplicatedWal(scenario, 1, UPDATE_LARGE_TABLE);
-    await untilFailedOver(scenario);
+/** Kills a node, and deletes its data directory. */
+async function killAndWipe(node: PgNode): Promise<void> {
+  await node.kill();
+  await Deno.remove(node.dataDir, { recursive: true });
+}
 
-    primary.restart();
-    const pid = await until(() => rewindPidOf(primary), { what: "a rewind is under way", timeoutMs: 60_000 });
-    await primary.killAgent();
-    sendSignal(pid, "SIGKILL");
-    // The marker file shows that the rewind did not finish.
-    await Deno.stat(`${primary.dataDir}.rewinding`);
+async function firstStandby(cluster: PgCluster): Promise<PgNode> {
+  return present((await cluster.standbys())[0], "a standby");
+}
 
-    primary.restart();
-    await untilLogged(primary, AGENT.clonedFromNode);
+/** Waits until files appear in the directory in which a clone is built. */
+async function untilCloneBegins({ dataDir }: PgNode): Promise<void> {
+  await until(async () => (await Deno.stat(`${dataDir}.pgraft-new/base`)).isDirectory || null, {
+    what: "the clone has begun",
+  });
+}
+
+/** Writes WAL, 20 MB at a time, until the primary gives up what it keeps for a standby. */
+async function writeWalUntilSlotIsInvalidated(primary: PgNode, standby: PgNode): Promise<void> {
+  const writeWal = "select pg_logical_emit_message(false, 'x', repeat('x', 1000000)) from generate_series(1, 20)";
+  await until(async () => {
+    await primary.query(`${writeWal}; checkpoint`, 30_000);
+    const { rows } = await primary.query(
+      `select restart_lsn is null from pg_replication_slots where slot_name = 'pgraft_${standby.id}'`,
+    );
+    return rows[0]?.[0] === "t" || null;
+  }, { what: "the standby's slot is invalidated", timeoutMs: 120_000 });
+}
+
+/** Defines a test whose steps are scenarios. */
+function testScenarios(name: string, options: PgClusterOptions, scenarios: readonly PgTestScenario[]): void {
+  Deno.test(name, (t) => withPgCluster(options, (cluster) => runScenarios(t, cluster, scenarios)));
+}
+
+testScenarios("a failover succeeds when", {}, [
+  ["the primary freezes while a standby is cloned from it (R29)", async (scenario) => {
+    const { cluster, before: { primary } } = scenario;
+    const standby = await firstStandby(cluster);
+    await primary.query(CREATE_LARGE_TABLE, CREATE_TIMEOUT_MS);
+    await killAndWipe(standby);
+    standby.restart();
+    await untilCloneBegins(standby);
+
+    primary.freeze();
+
+    await untilFailedOver(scenario).finally(() => primary.thaw());
   }],
-  ["a standby loses its data directory", async ({ cluster }) => {
-    const [standby] = await cluster.standbys();
-    assert(standby);
+]);
 
-    await standby.kill();
-    await Deno.remove(standby.dataDir, { recursive: true });
+testScenarios("a node is cloned when", {}, [
+  ["its rewind was killed midway", async (scenario) => {
+    const { primary: oldPrimary } = scenario.before;
+    await oldPrimary.query(CREATE_LARGE_TABLE, CREATE_TIMEOUT_MS);
+    const unreplicatedCommits = 1;
+    await killWithUnreplicatedWal(scenario, unreplicatedCommits, UPDATE_LARGE_TABLE);
+    await untilFailedOver(scenario);
+    oldPrimary.restart();
+    const rewindPid = await until(() => rewindPidOf(oldPrimary), { what: "a rewind is under way", timeoutMs: 60_000 });
+
+    await oldPrimary.killAgent();
+    sendSignal(rewindPid, "SIGKILL");
+    assert(await pathExists(`${oldPrimary.dataDir}.rewinding`), "The rewind finished before it was killed");
+    oldPrimary.restart();
+
+    await untilLogged(oldPrimary, AGENT.clonedFromNode);
+  }],
+  ["it was a standby, and returns without its data directory", async ({ cluster }) => {
+    const standby = await firstStandby(cluster);
+    await killAndWipe(standby);
 
     standby.restart();
+
     await untilLogged(standby, AGENT.clonedFromNode);
   }],
-  ["a dead primary comes back without its data directory", async (scenario) => {
-    const { before: { primary } } = scenario;
-    await primary.kill();
-    await Deno.remove(primary.dataDir, { recursive: true });
-
+  ["it was the primary, and returns without its data directory", async (scenario) => {
+    const { primary: oldPrimary } = scenario.before;
+    await killAndWipe(oldPrimary);
     await untilFailedOver(scenario);
-    primary.restart();
-    await untilLogged(primary, AGENT.clonedFromNode);
+
+    oldPrimary.restart();
+
+    await untilLogged(oldPrimary, AGENT.clonedFromNode);
   }],
-];
+]);
 
-/** A failover while a slow clone is in progress. */
-const FROZEN_PRIMARY: readonly PgTestScenario[] = [
-  [
-    "the primary freezes while a standby is cloned from it (R29)",
-    async (scenario) => {
-      const { cluster, before: { primary } } = scenario;
-      const [standby] = await cluster.standbys();
-      assert(standby);
-      await primary.query(CREATE_LARGE_TABLE, 60_000);
+const KEEP_LITTLE_WAL = {
+  parameters: { max_slot_wal_keep_size: "32MB", max_wal_size: "64MB", min_wal_size: "32MB", wal_keep_size: "0" },
+};
 
-      await standby.kill();
-      await Deno.remove(standby.dataDir, { recursive: true });
-      standby.restart();
-      const staging = `${standby.dataDir}.pgraft-new/base`;
-      const hasBegun = async (): Promise<boolean | null> => (await Deno.stat(staging)).isDirectory || null;
-      await until(hasBegun, { what: "the clone has begun" });
-
-      primary.freeze();
-      try {
-        await untilFailedOver(scenario);
-      } finally {
-        primary.thaw();
-      }
-    },
-  ],
-];
-
-Deno.test("writes resume when", (t) => withPgCluster({}, (cluster) => runScenarios(t, cluster, FROZEN_PRIMARY)));
-
-Deno.test("no acknowledged row is lost when a node must be cloned because", (t) =>
-  withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
-
-const LONG_ABSENCE: readonly PgTestScenario[] = [
-  [
-    "a standby is down until its WAL is removed, and is then cloned",
-    async (scenario) => {
-      const { cluster, before: { primary } } = scenario;
-      const [standby] = await cluster.standbys();
-      assert(standby);
-
-      await standby.kill();
-      const filler = "select pg_logical_emit_message(false, 'x', repeat('x', 1000000))";
-      await until(async () => {
-        await primary.query(`${filler} from generate_series(1, 20); checkpoint`, 30_000);
-        const { rows } = await primary.query(
-          `select restart_lsn is null from pg_replication_slots where slot_name = 'pgraft_${standby.id}'`,
-        );
-        return rows[0]?.[0] === "t" || null;
-      }, { what: "the standby's slot is invalidated", timeoutMs: 120_000 });
-
-      standby.restart();
-      await untilLogged(standby, AGENT.clonedFromNode);
-      await cluster.settled();
-    },
-  ],
-];
-
-Deno.test("no acknowledged row is lost when little WAL is kept and", (t) =>
-  withPgCluster({
-    parameters: { max_slot_wal_keep_size: "32MB", max_wal_size: "64MB", min_wal_size: "32MB", wal_keep_size: "0" },
-  }, (cluster) => runScenarios(t, cluster, LONG_ABSENCE)));
-
-Deno.test("a forced failover discards unreplicated commits, and only with allow_data_loss", () =>
-  withPgCluster({ size: 2, witness: true }, async (cluster) => {
-    const { primary, epoch } = await cluster.settled();
-    const [standby] = await cluster.standbys();
-    assert(standby);
-
-    // The primary commits a row alone, and then dies.
+testScenarios("in a cluster that keeps little WAL", KEEP_LITTLE_WAL, [
+  ["a standby is cloned when it returns after its WAL was removed", async ({ cluster, before: { primary } }) => {
+    const standby = await firstStandby(cluster);
     await standby.kill();
-    await until(async () => (await cluster.view()).sync?.degraded || null, { what: "the cluster is degraded" });
-    await primary.query("insert into ledger values (0, 0)", 30_000);
-    await primary.kill();
+    await writeWalUntilSlotIsInvalidated(primary, standby);
+
     standby.restart();
 
-    // The witness becomes the leader, because its Raft log is the newest.
-    const leader = await cluster.cluster.leader();
-    const failOver = (body: { allow_data_loss: boolean }): Promise<NodeClientResult<unknown>> =>
-      leader.client.request("POST", "/v1/failover", body, { timeoutMs: 90_000 });
-    const refused = await until(async () => {
-      const answer = await failOver({ allow_data_loss: false });
-      // Status 0 means that there was no response.
-      return answer.status === 0 || answer.status === 503 ? null : answer;
-    }, { what: "the failover is answered" });
-    assert(refused.kind !== "ok");
-    assertMatch(refused.detail, /could be lost/);
-
-    const answer = await failOver({ allow_data_loss: true });
-    assert(answer.kind === "ok", JSON.stringify(answer));
-    const next = await cluster.untilWritable(epoch);
-    assertEquals(next.primary.id, standby.id);
-    const [record] = await cluster.history();
-    assertEquals(record?.kind, "forced");
-    assert(record && record.overridden_sync_rules.length > 0);
-
-    // The discarded row must not reappear when the old primary rejoins.
-    primary.restart();
+    await untilLogged(standby, AGENT.clonedFromNode);
     await cluster.settled();
+  }],
+]);
+
+/** Leaves the primary dead with one row in the table `ledger`, and the only standby running without that row. */
+async function killPrimaryAfterLoneCommit(cluster: PgCluster, primary: PgNode, standby: PgNode): Promise<void> {
+  await standby.kill();
+  await until(async () => (await cluster.view()).sync?.degraded || null, { what: "the cluster is degraded" });
+  await primary.query("insert into ledger values (0, 0)", 30_000);
+  await primary.kill();
+  standby.restart();
+}
+
+/** Whether the API has decided on a request. Status 0 means no response, and 503 that it cannot decide yet. */
+function isDecided({ status }: NodeClientResult<unknown>): boolean {
+  return status !== 0 && status !== 503;
+}
+
+testSteps("a failover to a standby that lacks a commit", { size: 2, witness: true }, async (cluster, step) => {
+  const { primary: oldPrimary, epoch } = await cluster.settled();
+  const standby = await firstStandby(cluster);
+  await killPrimaryAfterLoneCommit(cluster, oldPrimary, standby);
+  // The witness becomes the Raft leader, because its log is the newest.
+  const leader = await cluster.cluster.leader();
+  const failOver = (body: { allow_data_loss: boolean }): Promise<NodeClientResult<unknown>> =>
+    leader.client.request("POST", "/v1/failover", body, { timeoutMs: CHANGE_TIMEOUT_MS });
+
+  await step("is rejected without allow_data_loss", async () => {
+    const response = await until(async () => {
+      const attempt = await failOver({ allow_data_loss: false });
+      return isDecided(attempt) ? attempt : null;
+    }, { what: "the failover is answered" });
+
+    assert(response.kind !== "ok");
+    assertMatch(response.detail, /could be lost/);
+  });
+
+  await step("promotes the standby with allow_data_loss", async () => {
+    const response = await failOver({ allow_data_loss: true });
+
+    assertEquals(response.kind, "ok", JSON.stringify(response));
+    const { primary } = await cluster.untilWritable(epoch);
+    assertEquals(primary.id, standby.id);
+  });
+
+  await step("is recorded as forced, with the replication rules that it overrode", async () => {
+    const record = present((await cluster.history())[0], "the newest record");
+
+    assertEquals(record.kind, "forced");
+    assertGreater(record.overridden_sync_rules.length, 0);
+  });
+
+  await step("discards the commit on the old primary too, once that rejoins", async () => {
+    oldPrimary.restart();
+    await cluster.settled();
+
     for (const node of cluster.nodes) {
       const { rows } = await until(() => node.query("select count(*) from ledger"), {
         what: `node ${node.id} accepts connections`,
       });
       assertEquals(rows, [["0"]]);
     }
-  }));
+  });
+});

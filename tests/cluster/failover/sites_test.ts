@@ -1,6 +1,11 @@
 /**
- * Tests a cluster with nodes 1 and 2 in the main site, and nodes 3 and 4 in the site "west". In the site without the
- * primary, one standby is the relay: it streams from the primary, and the other cascades from it.
+ * Tests a cluster with nodes 1 and 2 in the site "main", nodes 3 and 4 in the site "west", and a witness that only
+ * votes in Raft. Node 1 starts as the primary. In the site without the primary, one standby is the relay: it streams
+ * from the primary, and the other cascades from it.
+ *
+ * The steps share the cluster and run in order. Those under load have clients insert rows throughout, and fail if an
+ * acknowledged row is lost. `runCtl()` runs `pgraft ctl` and expects success, while `tryCtl()` returns any outcome.
+ * `settled()` waits until all standbys stream.
  *
  * @module
  */
@@ -9,7 +14,7 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgCluster } from "../../kits/postgres/mod.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
@@ -17,13 +22,25 @@ import { HEALTH } from "../../wording/patterns/health.ts";
 const MAIN = [1, 2];
 const WEST = [3, 4];
 
-/** Waits until exactly one of the nodes streams from outside their site, and returns its ID. */
-function untilRelay(cluster: PgCluster, ids: readonly number[]): Promise<number> {
+/** Waits until exactly one of a site's nodes streams from outside it, from the primary. Returns that node. */
+function untilRelay(cluster: PgCluster, site: readonly number[]): Promise<PgNode> {
+  const isInSite = (id: number | null | undefined): boolean => site.some((siteId) => siteId === id);
   return until(async () => {
     const { members, primary } = await cluster.view();
-    const [relay, second] = members.filter(({ id, upstream_id: from }) => ids.includes(id) && !ids.includes(from ?? 0));
-    return relay && !second && relay.upstream_id === primary?.id ? relay.id : null;
+    const [relay, ...otherRelays] = members.filter(({ id, upstream_id }) => isInSite(id) && !isInSite(upstream_id));
+    if (!relay || otherRelays.length > 0) return null;
+    return relay.upstream_id === primary?.id ? cluster.node(relay.id) : null;
   }, { what: "one node streams from the other site" });
+}
+
+async function assertPrimaryIsIn(cluster: PgCluster, site: readonly number[]): Promise<void> {
+  const { primary } = await cluster.settled();
+  assert(site.includes(primary.id), `The primary is node ${primary.id}`);
+}
+
+/** Counts how often any node has started to copy a whole data directory. */
+function countClones(cluster: PgCluster): number {
+  return cluster.output().split(AGENT.cloning).length - 1;
 }
 
 testOnCluster("a second site", {
@@ -32,38 +49,51 @@ testOnCluster("a second site", {
   flags: { "node-site": "main" },
   flagsOf: (id) => WEST.includes(id) ? { "node-site": "west" } : {},
 }, [
-  ["has no synchronous standby, and status shows its lag", async (cluster) => {
-    assertEquals((await cluster.view()).sync?.standbys, [2]);
-    await until(async () => /Site west is at most \d+ s behind/.test(await runCtl(cluster, "status")) || null, {
+  ["has no synchronous standby", async (cluster) => {
+    const { sync } = await cluster.view();
+
+    assertEquals(sync?.standbys, [2]);
+  }],
+  ["has its lag shown by status", async (cluster) => {
+    await until(async () => assertMatch(await runCtl(cluster, "status"), /Site west is at most \d+ s behind/), {
       what: "status shows the site's lag",
     });
-
-    assertMatch((await tryCtl(cluster, "switchover 3 --yes")).err, /switchover --site west/);
-    assertMatch((await tryCtl(cluster, "switchover --site east --yes")).err, /Site east does not exist/);
   }],
-  ...stepsUnderLoad([[
-    "gets a new relay when its relay dies, and cannot be switched over to meanwhile",
-    async ({ cluster }) => {
-      const relay = cluster.node(await untilRelay(cluster, WEST));
+  ["cannot be switched over to by naming one of its nodes", async (cluster) => {
+    const { err } = await tryCtl(cluster, "switchover 3 --yes");
+
+    assertMatch(err, /switchover --site west/);
+  }],
+  ["cannot be switched over to by a wrong name", async (cluster) => {
+    const { err } = await tryCtl(cluster, "switchover --site east --yes");
+
+    assertMatch(err, /Site east does not exist/);
+  }],
+  ...stepsUnderLoad([
+    ["streams through a new relay, but cannot take over, while its relay is down", async ({ cluster }) => {
+      const relay = await untilRelay(cluster, WEST);
+      const survivors = WEST.filter((id) => id !== relay.id);
 
       await relay.kill();
-      await untilRelay(cluster, WEST.filter((id) => id !== relay.id));
-      assertMatch((await tryCtl(cluster, "switchover --site west --yes")).err, HEALTH.unreachable);
+
+      await untilRelay(cluster, survivors);
+      const { err } = await tryCtl(cluster, "switchover --site west --yes");
+      assertMatch(err, HEALTH.unreachable);
 
       relay.restart();
       await untilRelay(cluster, WEST);
-    },
-  ], ["takes over in a site switchover, and hands back, without a clone", async ({ cluster }) => {
-    const countClones = (): number => cluster.output().split(AGENT.cloning).length;
-    const clones = countClones();
+    }],
+    ["can be switched over to and back without a clone", async ({ cluster }) => {
+      const clonesBefore = countClones(cluster);
 
-    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#switch"));
-    assert(WEST.includes((await cluster.settled()).primary.id));
-    await untilRelay(cluster, MAIN);
+      await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#switch"));
+      await assertPrimaryIsIn(cluster, WEST);
+      await untilRelay(cluster, MAIN);
 
-    await runCtl(cluster, "switchover --site main --yes");
-    assert(!WEST.includes((await cluster.settled()).primary.id));
+      await runCtl(cluster, "switchover --site main --yes");
+      await assertPrimaryIsIn(cluster, MAIN);
 
-    assertEquals(countClones(), clones);
-  }]], "light"),
+      assertEquals(countClones(cluster), clonesBefore);
+    }],
+  ]),
 ]);

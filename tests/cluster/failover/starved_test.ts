@@ -1,45 +1,61 @@
 /**
  * Tests that a lack of CPU time is not mistaken for a failure, and loses no commit.
  *
+ * Each cluster has three nodes. A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends
+ * both like a power loss, and `restart()` starts the agent again. `settled()` waits until all standbys stream.
+ * `underLoad()` has clients insert rows throughout (`ledger`), and fails if an acknowledged row is lost.
+ *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import { readProcessStat, sendSignal } from "../../../base/mod.ts";
-import { okValue, startProcess, until } from "../../kits/nodes/mod.ts";
+import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post, ROWS, underLoad, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
 /** Enough busy loops for a load average of 15 on two cores. */
 const BUSY_LOOPS = Math.ceil(7.5 * navigator.hardwareConcurrency);
 const SWITCHOVERS = 5;
-const ROWS_BETWEEN = 500;
+const ROWS_BETWEEN_SWITCHOVERS = 500;
+/** The agents get no priority over other processes, as in a container without SYS_NICE. */
+const WITHOUT_PRIORITY = { flags: { "node-nice": "0" }, areServices: true };
 
-Deno.test("an overloaded machine causes no failover and no failed switchover", () =>
-  // The agents get no priority over the load, as in a container without SYS_NICE.
-  withPgCluster({ flags: { "node-nice": "0" }, areServices: true }, (cluster) =>
+/** Keeps all processors busy until the result is disposed of. */
+function overloadMachine(): AsyncDisposable {
+  const loops = new AsyncDisposableStack();
+  for (let count = 0; count < BUSY_LOOPS; count++) {
+    // The kernel may share processors between sessions, so each loop gets its own.
+    loops.use(startProcess({ name: "load", command: "setsid", args: ["sh", "-c", "while :; do :; done"] }));
+  }
+  return loops;
+}
+
+/** Returns the changes of primary, without the bootstrap that the history ends with. */
+async function changesOfPrimary(cluster: PgCluster): ReturnType<PgCluster["history"]> {
+  return (await cluster.history()).slice(0, -1);
+}
+
+Deno.test("on an overloaded machine, the primary changes only in the requested switchovers", () =>
+  withPgCluster(WITHOUT_PRIORITY, (cluster) =>
     underLoad(cluster, async ({ ledger }) => {
-      await using load = new AsyncDisposableStack();
-      for (let count = 0; count < BUSY_LOOPS; count++) {
-        // The kernel may share processors between sessions, so each loop gets its own.
-        const args = ["sh", "-c", "while :; do :; done"];
-        load.use(startProcess({ name: "load", command: "setsid", args }));
-      }
+      await using _overload = overloadMachine();
 
-      for (let round = 0; round < SWITCHOVERS; round++) {
-        await ledger.untilAcknowledged(ROWS_BETWEEN);
+      for (let count = 0; count < SWITCHOVERS; count++) {
+        await ledger.untilAcknowledged(ROWS_BETWEEN_SWITCHOVERS);
         const { primary } = await cluster.settled();
-        okValue(await post(primary, "/v1/switchover", {}));
+        const response = await post(primary, "/v1/switchover", {});
+        assertEquals(response.kind, "ok", JSON.stringify(response));
       }
-
       await cluster.settled();
-      // The oldest record, which is the last, is the bootstrap.
-      const changes = (await cluster.history()).slice(0, -1);
-      assertEquals(
-        changes.map(({ kind, from, to }) => [kind, from !== to]),
-        Array.from({ length: SWITCHOVERS }, () => ["switchover", true]),
-      );
+
+      const changes = await changesOfPrimary(cluster);
+      assertEquals(changes.length, SWITCHOVERS);
+      for (const { kind, from, to } of changes) {
+        assertEquals(kind, "switchover");
+        assertNotEquals(to, from);
+      }
     })));
 
 /** Stops a standby's startup process at a moment when it waits for WAL. */
@@ -51,7 +67,8 @@ async function freezeWaitingReplay(standby: PgNode): Promise<void> {
 
   await until(async () => {
     // A process that is stopped while it runs may hold a lock that the query needs.
-    if (readProcessStat(pid)?.state !== "S") return null;
+    const isSleeping = readProcessStat(pid)?.state === "S";
+    if (!isSleeping) return null;
     sendSignal(pid, "SIGSTOP");
     if (await read("wait_event") === "RecoveryWalStream") return true;
     sendSignal(pid, "SIGCONT");
@@ -59,25 +76,31 @@ async function freezeWaitingReplay(standby: PgNode): Promise<void> {
   }, { what: "replay is frozen while it waits" });
 }
 
-Deno.test("R13: a standby whose replay gets no CPU time still reports all WAL that it has flushed", () =>
+/** Stops the primary's walsender for one standby. */
+async function freezeStreamTo(standby: PgNode, primary: PgNode): Promise<void> {
+  const { rows } = await primary.query(
+    `select pid from pg_stat_replication where usename = 'pgraft_replication_${standby.id}'`,
+  );
+  sendSignal(Number(rows[0]?.[0]), "SIGSTOP");
+}
+
+Deno.test("a failover keeps the commits that a starved standby has flushed but not replayed (R13)", () =>
   withPgCluster({}, (cluster) =>
     underLoad(cluster, async (scenario) => {
       const { ledger, before: { primary } } = scenario;
-      const [ahead, behind] = await cluster.standbys();
-      assert(ahead && behind);
-
-      // One standby flushes WAL without replaying it. The other stops receiving, so only the first has all commits.
-      await freezeWaitingReplay(ahead);
+      const [starved, behind] = await cluster.standbys();
+      assert(starved && behind);
+      // Only the starved standby gets the last commits, and it does not replay them.
+      await freezeWaitingReplay(starved);
       await ledger.untilAcknowledged(ROWS);
-      const { rows } = await primary.query(
-        `select pid from pg_stat_replication where usename = 'pgraft_replication_${behind.id}'`,
-      );
-      sendSignal(Number(rows[0]?.[0]), "SIGSTOP");
+      await freezeStreamTo(behind, primary);
       await ledger.untilAcknowledged(ROWS);
 
       await primary.kill();
-      await untilLogged(ahead, AGENT.synchronousStandbysSet);
-      ahead.thaw();
+
+      // A node logs this when it prepares its promotion, so the starved standby was chosen before it could replay.
+      await untilLogged(starved, AGENT.synchronousStandbysSet);
+      starved.thaw();
       await untilFailedOver(scenario);
       primary.restart();
     })));

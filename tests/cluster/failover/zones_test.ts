@@ -1,14 +1,20 @@
 /**
- * Tests `survive = zone` with two database nodes in each of the zones a and b, and a witness (node 5) in zone c. The
- * primary starts in zone a. The steps build on each other.
+ * Tests the setting `survive = zone`, with which every commit is stored in two zones. Zones a and b have two database
+ * nodes each. Zone c has only node 5, a witness that votes in Raft. The primary starts in zone a.
+ *
+ * The steps share the cluster and run in order, and each keeps the settings of those before it. Steps under load have
+ * clients insert rows throughout (`ledger`), and fail if an acknowledged row is lost. `runCtl()` runs `pgraft ctl` and
+ * expects success, while `tryCtl()` returns any outcome. An epoch is the term of one primary: `untilWritable(epoch)`
+ * waits for the primary of a later one, and `settled()` until all standbys stream.
  *
  * @module
  */
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { until, UNTIL_TIMEOUT_MS } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import type { PgCluster } from "../../kits/postgres/mod.ts";
 import {
   CHANGE_TIMEOUT_MS,
   ROWS,
@@ -19,9 +25,17 @@ import {
 
 const ZONE_A = [1, 2];
 const ZONE_B = [3, 4];
+const WITNESS_ID = 5;
 
 function zoneOf(id: number): string {
-  return id <= 2 ? "a" : "b";
+  return ZONE_A.includes(id) ? "a" : "b";
+}
+
+async function untilStatusShows(cluster: PgCluster, pattern: RegExp, timeoutMs = UNTIL_TIMEOUT_MS): Promise<void> {
+  await until(async () => assertMatch((await tryCtl(cluster, "status")).out, pattern), {
+    what: `status shows ${pattern}`,
+    timeoutMs,
+  });
 }
 
 testOnCluster("with two zones and a witness", {
@@ -30,73 +44,85 @@ testOnCluster("with two zones and a witness", {
   flags: { "node-zone": "c" },
   flagsOf: (id) => ({ "node-zone": zoneOf(id) }),
 }, [
-  ["status suggests survive=zone, and changes that would violate it are rejected", async (cluster) => {
-    assertMatch(await runCtl(cluster, "status"), /Does not survive.*survive=zone/);
+  ["status suggests survive=zone", async (cluster) => {
+    const status = await runCtl(cluster, "status");
 
+    assertMatch(status, /Does not survive.*survive=zone/);
+  }],
+  ["the documented command sets survive=zone", async (cluster) => {
     await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#survive"));
     await cluster.settled();
-    assertMatch(await runCtl(cluster, "status"), /Survives the loss of any one zone/);
 
-    assertMatch((await tryCtl(cluster, "node remove 5 --yes")).err, /2 of the 4 votes. Add a witness/);
-    assertMatch((await tryCtl(cluster, "config set synchronous_mode=off --yes")).err, /would not survive/);
-    assertMatch((await tryCtl(cluster, "config set preferred_zone=c --yes")).err, /Zone c has no database node/);
+    const status = await runCtl(cluster, "status");
+    assertMatch(status, /Survives the loss of any one zone/);
   }],
-  ...stepsUnderLoad([[
-    "writes continue without the other zone, and status reports that",
-    async ({ cluster, ledger }) => {
-      const lost = ZONE_B.map(cluster.node);
-      for (const node of lost) node.freeze();
+  ["the witness cannot be removed, because one zone would hold half of the votes", async (cluster) => {
+    const { err } = await tryCtl(cluster, `node remove ${WITNESS_ID} --yes`);
 
-      await until(
-        async () => /commits are stored in only one zone/.test((await tryCtl(cluster, "status")).out) || null,
-        {
-          what: "status reports the lost zone",
-          timeoutMs: CHANGE_TIMEOUT_MS,
-        },
-      );
+    assertMatch(err, /2 of the 4 votes. Add a witness/);
+  }],
+  ["synchronous replication cannot be turned off", async (cluster) => {
+    const { err } = await tryCtl(cluster, "config set synchronous_mode=off --yes");
+
+    assertMatch(err, /would not survive/);
+  }],
+  ["a zone without a database node cannot be the preferred zone", async (cluster) => {
+    const { err } = await tryCtl(cluster, "config set preferred_zone=c --yes");
+
+    assertMatch(err, /Zone c has no database node/);
+  }],
+  ...stepsUnderLoad([
+    ["writes continue, with a warning, while the other zone is frozen", async ({ cluster, ledger }) => {
+      const zoneB = ZONE_B.map(cluster.node);
+
+      for (const node of zoneB) node.freeze();
+
+      await untilStatusShows(cluster, /commits are stored in only one zone/, CHANGE_TIMEOUT_MS);
       await ledger.untilAcknowledged(ROWS);
+      for (const node of zoneB) node.thaw();
+    }],
+    ["the preferred zone gets the primary back after an outage", async (scenario) => {
+      const { cluster } = scenario;
+      // The documented command sets preferred_zone=a.
+      await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#prefer"));
+      const zoneA = ZONE_A.map(cluster.node);
+      await Promise.all(zoneA.map((node) => node.kill()));
+      const { epoch } = await untilFailedOver(scenario);
 
-      for (const node of lost) node.thaw();
-    },
-  ], ["losing the primary's zone loses no row, and a preferred zone gets the primary back", async (scenario) => {
-    const { cluster } = scenario;
-    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#prefer"));
+      for (const node of zoneA) node.restart();
 
-    const lost = ZONE_A.map(cluster.node);
-    await Promise.all(lost.map((node) => node.kill()));
-    const { epoch } = await untilFailedOver(scenario);
-
-    for (const node of lost) node.restart();
-    assertEquals(zoneOf((await cluster.untilWritable(epoch)).primary.id), "a");
-    assertEquals((await cluster.history())[0]?.kind, "switchover");
-  }]], "light"),
-  ["mode strict acknowledges a commit only when the other zone is back", async (cluster) => {
+      const { primary } = await cluster.untilWritable(epoch);
+      assertEquals(zoneOf(primary.id), "a");
+      const [latestChange] = await cluster.history();
+      assertEquals(latestChange?.kind, "switchover");
+    }],
+  ]),
+  ["synchronous_mode=strict holds a commit until the other zone is back", async (cluster) => {
     const { primary } = await cluster.settled();
     await runCtl(cluster, "config set synchronous_mode=strict --yes");
-
-    const lost = ZONE_B.map(cluster.node);
-    await Promise.all(lost.map((node) => node.kill()));
+    const zoneB = ZONE_B.map(cluster.node);
+    await Promise.all(zoneB.map((node) => node.kill()));
 
     let isAcknowledged = false;
-    const commit = primary.query("create table waited ()").then(() => isAcknowledged = true);
-    const restartZoneOnceBlocked = async (): Promise<void> => {
-      await until(
-        async () => /clients cannot write|not writable/i.test((await tryCtl(cluster, "status")).out) || null,
-        {
-          what: "status reports that writes are blocked",
-        },
-      );
-      assertEquals(isAcknowledged, false);
-      for (const node of lost) node.restart();
+    const commit = async (): Promise<void> => {
+      await primary.query("create table waited ()");
+      isAcknowledged = true;
     };
-    await Promise.all([commit, restartZoneOnceBlocked()]);
+    const restartZoneOnceBlocked = async (): Promise<void> => {
+      await untilStatusShows(cluster, /clients cannot write|not writable/i);
+      assertEquals(isAcknowledged, false);
+      for (const node of zoneB) node.restart();
+    };
+    await Promise.all([commit(), restartZoneOnceBlocked()]);
 
     await runCtl(cluster, "config set synchronous_mode=quorum --yes");
     await cluster.settled();
   }],
-  ["config rollback removes the preferred zone", async (cluster) => {
+  ["a rollback to the first version of the configuration removes the preferred zone", async (cluster) => {
     assertMatch(await runCtl(cluster, "config show"), /preferred_zone/);
+
     await runCtl(cluster, "config rollback 1");
-    assertEquals(/preferred_zone/.test(await runCtl(cluster, "config show")), false);
+
+    assertNotMatch(await runCtl(cluster, "config show"), /preferred_zone/);
   }],
 ]);
