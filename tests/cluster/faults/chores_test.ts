@@ -1,12 +1,17 @@
 /**
- * Tests the agent's housekeeping: deleting replaced data, and starting the guard, which is the process that stops a
- * primary whose agent has died.
+ * Tests the agent's housekeeping: deleting the data that a clone has replaced, and starting the guard, which is the
+ * process that stops a primary whose agent has died.
+ *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. A witness is an extra
+ * node that only votes in Raft. `LONG_TIMEOUT_FLAGS` keeps a busy machine from causing a failover. Numbers such as R9
+ * refer to docs/internals/rules.md.
  *
  * @module
  */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { listNames } from "../../../base/mod.ts";
+import { listNames, present } from "../../../base/mod.ts";
 import { chownToNodeUser } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys } from "../../kits/postgres/fault_test_kit.ts";
@@ -14,6 +19,7 @@ import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
+import { testSteps } from "../ordered_steps.ts";
 
 /** Stops the agent, and puts a directory in the way of the file that the next agent writes for its guard. */
 async function stopAgentAndBlockGuard({ agent }: PgNode): Promise<void> {
@@ -21,41 +27,53 @@ async function stopAgentAndBlockGuard({ agent }: PgNode): Promise<void> {
   await Deno.mkdir(join(agent.directory, "run/guard.takeover.pgraft-new/in-the-way"), { recursive: true });
 }
 
-Deno.test("R29: a clone does not delete a pg.old directory that the operator created", () =>
+/** Creates what an operator might keep after an upgrade: "pg.old" beside the data directory "pg". */
+async function createOperatorDirectory({ dataDir }: PgNode): Promise<string> {
+  const directory = `${dataDir}.old`;
+  await Deno.mkdir(directory);
+  await Deno.writeTextFile(join(directory, "PG_VERSION"), "13\n");
+  await chownToNodeUser(directory);
+  return directory;
+}
+
+Deno.test("a clone does not delete a pg.old directory that the operator created (R29)", () =>
   withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
-    for (const standby of await cluster.standbys()) {
-      const operatorDirectory = `${standby.dataDir}.old`;
-      await Deno.mkdir(operatorDirectory);
-      await Deno.writeTextFile(join(operatorDirectory, "PG_VERSION"), "13\n");
-      await chownToNodeUser(operatorDirectory);
+    const standby = present((await cluster.standbys())[0], "a standby");
+    const operatorDirectory = await createOperatorDirectory(standby);
 
-      await runCtl(cluster, `node reinit ${standby.id} --yes`);
-      await untilLogged(standby, AGENT.replacedDataDeleted);
-      await standby.agent.terminate();
+    await runCtl(cluster, `node reinit ${standby.id} --yes`);
+    await untilLogged(standby, AGENT.replacedDataDeleted);
+    // Once the agent has exited, no deletion is still in progress.
+    await standby.agent.terminate();
 
-      assertEquals(await listNames(operatorDirectory), ["PG_VERSION"]);
-    }
+    assertEquals(await listNames(operatorDirectory), ["PG_VERSION"]);
   }));
 
-Deno.test("a housekeeping task that keeps failing is logged once, and does not block a reload", () =>
-  withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
-    const { primary } = await cluster.settled();
-    await stopAgentAndBlockGuard(primary);
-    primary.agent.restart();
-    await untilLogged(primary, /guard\.takeover/);
+testSteps("a housekeeping task that keeps failing", { size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster, step) => {
+  const { primary } = await cluster.settled();
+  await stopAgentAndBlockGuard(primary);
+  primary.agent.restart();
+  await untilLogged(primary, /guard\.takeover/);
 
-    for (const _ of ["first", "second"]) await runCtl(cluster, `config reload ${primary.id}`);
+  await step("does not block repeated reloads", async () => {
+    await runCtl(cluster, `config reload ${primary.id}`);
+    await runCtl(cluster, `config reload ${primary.id}`);
+  });
 
-    assertEquals(primary.agent.process().output().match(/WARN.*guard\.takeover/g)?.length, 1);
-  }));
+  await step("is logged only once", () => {
+    const warnings = primary.agent.process().output().match(/WARN.*guard\.takeover/g);
 
-Deno.test("R28: an isolated primary is fenced even if its guard cannot be started", () =>
+    assertEquals(warnings?.length, 1);
+  });
+});
+
+Deno.test("a primary that has lost both standbys rejects connections even if its guard cannot start (R28)", () =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
     const standbys = await bothStandbys(cluster);
-
     await stopAgentAndBlockGuard(primary);
     for (const standby of standbys) await standby.kill();
+
     primary.agent.restart();
 
     await untilLogged(primary, /code=rejecting_connections/);

@@ -2,6 +2,10 @@
  * Tests recovery when pgraft cannot log in to PostgreSQL. The node that wins the failover is promoted, but keeps
  * rejecting connections over the network until an operator repairs the login over the local socket.
  *
+ * An epoch is the term of one primary or winner. Clients insert rows throughout each test, which fails if an
+ * acknowledged row is lost. The steps of a test share its cluster, and run in order until one fails. `docBlock()`
+ * returns commands from a runbook, which the test runs.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
@@ -10,10 +14,11 @@ import { present, readTextFileIfExists } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { testUnderLoad, untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
+import { untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { testStepsUnderLoad } from "../ordered_steps.ts";
 import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
 
 const CANNOT_ACCEPT_CONNECTIONS =
@@ -26,13 +31,18 @@ async function runLocally({ agent, port }: PgNode, role: string, sql: string): P
   return (await new Deno.Command(findProgram("psql"), { args, env, cwd: "/", ...nodeAccount() }).output()).success;
 }
 
+interface Winner {
+  readonly node: PgNode;
+  readonly epoch: number;
+}
+
 /** Waits for a winner of an epoch after `since` that stays up and admits the role `app` over its local socket. */
-function untilWinnerStays(cluster: PgCluster, since: number): Promise<{ winner: PgNode; epoch: number }> {
+function untilWinnerWaits(cluster: PgCluster, since: number): Promise<Winner> {
   return until(async () => {
     const { epoch, to } = present((await cluster.history())[0], "a record");
-    return epoch > since && await runLocally(cluster.node(to), "app", "select")
-      ? { winner: cluster.node(to), epoch }
-      : null;
+    const node = cluster.node(to);
+    const isWaiting = epoch > since && await runLocally(node, "app", "select");
+    return isWaiting ? { node, epoch } : null;
   }, { what: "a winner stays up without accepting connections", timeoutMs: 120_000 });
 }
 
@@ -40,7 +50,8 @@ function untilWinnerStays(cluster: PgCluster, since: number): Promise<{ winner: 
 async function untilRoleSeen(cluster: PgCluster, role: string): Promise<void> {
   const { primary } = await cluster.settled();
   const { rows } = await primary.query("show server_version_num");
-  if (Number(rows[0]?.[0]) >= 160_000) return;
+  const major = Math.floor(Number(rows[0]?.[0]) / 10_000);
+  if (major >= 16) return;
 
   for (const { agent } of cluster.nodes) {
     await until(async () => {
@@ -65,47 +76,80 @@ const CASES = [
 ];
 
 for (const { size, cause, fix } of CASES) {
-  testUnderLoad(`R49: after "${cause}", a ${size}-node cluster reports the fix and waits for it`, { size }, async (
-    { cluster, before: { primary, epoch } },
-  ) => {
+  testStepsUnderLoad(`after "${cause}" on a ${size}-node cluster (R49)`, { size }, async (scenario, step) => {
+    const { cluster, before: { primary, epoch } } = scenario;
+    // The operator will apply the fix as this second superuser.
     using session = await primary.connect("template1");
     await session.query("create role admin superuser login");
     await untilRoleSeen(cluster, "admin");
-
     await session.query(cause);
-    assert((await untilStatusMessage(cluster, primary, /cannot log in/)).endsWith(fix));
-    assertEquals((await post(primary, "/v1/switchover", {})).kind, "refused");
 
-    primary.killPostmaster();
-    let waiting = await untilWinnerStays(cluster, epoch);
-    // Each node is tried at most once, so the epoch does not keep growing.
-    assert(waiting.epoch <= epoch + size, `epoch ${waiting.epoch}`);
+    await step("the primary's status ends with the fix", async () => {
+      const message = await untilStatusMessage(cluster, primary, /cannot log in/);
 
-    const { explanations: findings } = await cluster.explain();
-    assertMatch(findings[0]?.text ?? "", CANNOT_ACCEPT_CONNECTIONS);
-    await assertRejects(() =>
-      connectPostgres({ address: { host: "127.0.0.1", port: waiting.winner.port, user: "app" } })
-    );
-    await untilBlockShows(
-      waiting.winner,
-      docBlock("docs/runbooks/no-primary.md#login-diagnose"),
-      CANNOT_ACCEPT_CONNECTIONS,
-    );
-
-    // A waiting winner that dies is replaced by another one.
-    if (size > 1) {
-      await waiting.winner.kill();
-      const lost = waiting;
-      waiting = await untilWinnerStays(cluster, lost.epoch);
-      lost.winner.restart();
-    }
-
-    await until(async () => await runLocally((await untilWinnerStays(cluster, epoch)).winner, "admin", fix) || null, {
-      what: "the fix is applied",
+      assert(message.endsWith(fix), message);
     });
 
-    const { primary: recovered } = await cluster.settled();
-    assertEquals(await runLocally(recovered, "app", "select"), false);
-    await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/no-primary.md#login-verify"));
+    await step("a switchover is refused", async () => {
+      const response = await post(primary, "/v1/switchover", {});
+
+      assertEquals(response.kind, "refused");
+    });
+
+    const winner = await step("after a crash, each node is tried at most once before a winner waits", async () => {
+      primary.killPostmaster();
+
+      const winner = await untilWinnerWaits(cluster, epoch);
+      const attempts = winner.epoch - epoch;
+      assert(attempts <= size, `${attempts} attempts`);
+      return winner;
+    });
+
+    await step("the cluster explains why the winner waits", async () => {
+      const { explanations } = await cluster.explain();
+
+      assertMatch(explanations[0]?.text ?? "", CANNOT_ACCEPT_CONNECTIONS);
+    });
+
+    await step("the winner rejects clients over the network", async () => {
+      const address = { host: "127.0.0.1", port: winner.node.port, user: "app" };
+
+      await assertRejects(() => connectPostgres({ address }));
+    });
+
+    await step("the runbook's diagnosis shows the cause", async () => {
+      const diagnosis = docBlock("docs/runbooks/no-primary.md#login-diagnose");
+
+      await untilBlockShows(winner.node, diagnosis, CANNOT_ACCEPT_CONNECTIONS);
+    });
+
+    if (size > 1) {
+      await step("a winner that dies is replaced", async () => {
+        await winner.node.kill();
+
+        await untilWinnerWaits(cluster, winner.epoch);
+        winner.node.restart();
+      });
+    }
+
+    const recovered = await step("the fix over the winner's local socket restores the cluster", async () => {
+      // The winner can still change, so each try looks it up again.
+      await until(async () => {
+        const { node } = await untilWinnerWaits(cluster, epoch);
+        return await runLocally(node, "admin", fix) || null;
+      }, { what: "the fix is applied" });
+
+      return await cluster.settled();
+    });
+
+    await step("the local socket no longer admits other roles", async () => {
+      const isAdmitted = await runLocally(recovered.primary, "app", "select");
+
+      assertEquals(isAdmitted, false);
+    });
+
+    await step("the runbook's verification shows the recovery", async () => {
+      await untilBlockShowsRecovery(cluster, docBlock("docs/runbooks/no-primary.md#login-verify"));
+    });
   });
 }

@@ -1,69 +1,99 @@
-import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+/**
+ * Tests that the cluster claims no fault tolerance while some node cannot open a database: a failover to that node
+ * would take the database away from its clients.
+ *
+ * The steps share one three-node cluster and run in order. Each breaks a database in one way, and repairs it at its
+ * end. `tryCtl()` runs `pgraft ctl`.
+ *
+ * @module
+ */
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { withPgCluster } from "../../kits/postgres/mod.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { HEALTH } from "../../wording/patterns/health.ts";
+import { testSteps } from "../ordered_steps.ts";
 
-const databaseUnavailableOnMessage = (nodeId: number): RegExp =>
-  new RegExp(`database shop cannot be opened on node${nodeId}`);
+/** A database's OID names its directory. That of the database postgres is fixed. */
+const SHOP_OID = 50000;
+const POSTGRES_OID = 5;
 
-Deno.test("status claims no fault tolerance while a database cannot be opened on some node", (t) =>
-  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
-    const { primary, epoch } = await cluster.settled();
-    const [standby] = await cluster.standbys();
-    assert(standby);
+/** Waits until the output of `health` matches, and the cluster claims that it can lose `spareNodes` nodes. */
+function untilHealth(cluster: PgCluster, pattern: RegExp, { spareNodes }: { spareNodes: number }): Promise<void> {
+  return until(async () => {
+    const { out } = await tryCtl(cluster, "health");
+    assertMatch(out, pattern);
+    assertNotMatch(out, /is unknown/);
+    assertEquals((await cluster.view()).service?.spare_nodes, spareNodes);
+  }, { what: `health reports ${pattern}`, timeoutMs: CHANGE_TIMEOUT_MS });
+}
 
-    /** Waits until the output of `health` matches, and the cluster can lose `spareNodes` nodes. */
-    const untilHealth = (pattern: RegExp, { spareNodes }: { spareNodes: number }): Promise<unknown> =>
-      until(async () => {
-        const { out } = await tryCtl(cluster, "health");
-        assertMatch(out, pattern);
-        assertNotMatch(out, /is unknown/);
-        assertEquals((await cluster.view()).service?.spare_nodes, spareNodes);
-      }, { what: `health reports ${pattern}`, timeoutMs: CHANGE_TIMEOUT_MS });
+function untilHealthy(cluster: PgCluster): Promise<void> {
+  return untilHealth(cluster, HEALTH.healthy, { spareNodes: 1 });
+}
 
-    // The fixed OID determines the database's directory.
-    await primary.query("create database shop oid 50000");
-    const session = await until(() => standby.connect("shop"), { what: "the standby has the database" });
-    session[Symbol.dispose]();
+/** Moves away a file without which a node cannot open a database. Returns a function that puts it back. */
+async function hideVersionFile({ dataDir }: PgNode, databaseOid: number): Promise<() => Promise<void>> {
+  const path = `${dataDir}/base/${databaseOid}/PG_VERSION`;
+  await Deno.rename(path, `${path}.moved`);
+  return () => Deno.rename(`${path}.moved`, path);
+}
 
-    await t.step("while a file of the database is missing on a standby", async () => {
-      const path = `${standby.dataDir}/base/50000/PG_VERSION`;
-      await Deno.rename(path, `${path}.moved`);
-      await untilHealth(databaseUnavailableOnMessage(standby.id), { spareNodes: 0 });
-      assertNotMatch((await tryCtl(cluster, "status")).out, /Survives/);
+async function createShopDatabase(primary: PgNode, standby: PgNode): Promise<void> {
+  await primary.query(`create database shop oid ${SHOP_OID}`);
+  using _session = await until(() => standby.connect("shop"), { what: "the standby has the database" });
+}
 
-      await Deno.rename(`${path}.moved`, path);
-      await untilHealth(HEALTH.healthy, { spareNodes: 1 });
+testSteps("a database that cannot be opened", { flags: LONG_TIMEOUT_FLAGS }, async (cluster, step) => {
+  const { primary, epoch } = await cluster.settled();
+  const standby = present((await cluster.standbys())[0], "a standby");
+  await createShopDatabase(primary, standby);
+
+  await step("is reported when one of its files is missing on a standby", async () => {
+    const restoreFile = await hideVersionFile(standby, SHOP_OID);
+
+    await untilHealth(cluster, new RegExp(`database shop cannot be opened on node${standby.id}`), { spareNodes: 0 });
+    const { out: status } = await tryCtl(cluster, "status");
+    assertNotMatch(status, /Survives/);
+
+    await restoreFile();
+    await untilHealthy(cluster);
+  });
+
+  await step("is reported when it is the database postgres, which pgraft itself uses", async () => {
+    const restoreFile = await hideVersionFile(standby, POSTGRES_OID);
+
+    await until(async () => assertMatch((await cluster.view()).service?.text ?? "", /cannot be opened/), {
+      what: "status reports it",
+      timeoutMs: CHANGE_TIMEOUT_MS,
     });
 
-    await t.step("while the database postgres is damaged on a standby", async () => {
-      // 5 is the OID of the database postgres.
-      const path = `${standby.dataDir}/base/5/PG_VERSION`;
-      await Deno.rename(path, `${path}.moved`);
-      await until(async () => assertMatch((await cluster.view()).service?.text ?? "", /cannot be opened/), {
-        what: "status reports it",
-        timeoutMs: CHANGE_TIMEOUT_MS,
-      });
+    await restoreFile();
+    await untilHealthy(cluster);
+  });
 
-      await Deno.rename(`${path}.moved`, path);
-      await untilHealth(HEALTH.healthy, { spareNodes: 1 });
-    });
+  await step("is reported when a library in its session_preload_libraries is missing", async () => {
+    await primary.queryLocally("alter database shop set session_preload_libraries = 'missing'");
 
-    await t.step("while a library in session_preload_libraries is missing", async () => {
-      await primary.queryLocally("alter database shop set session_preload_libraries = 'missing'");
-      await untilHealth(/could\s+not\s+access\s+file/, { spareNodes: 0 });
-      await primary.queryLocally("alter database shop reset all");
-    });
+    await untilHealth(cluster, /could\s+not\s+access\s+file/, { spareNodes: 0 });
 
-    await t.step("while the database's locale is not installed, until it is dropped", async () => {
-      await primary.queryLocally("update pg_database set datcollate = 'xx_XX.UTF-8' where datname = 'shop'");
-      await untilHealth(/locale\s+is\s+incompatible/, { spareNodes: 0 });
+    await primary.queryLocally("alter database shop reset all");
+  });
 
-      await primary.query("drop database shop");
-      await untilHealth(HEALTH.healthy, { spareNodes: 1 });
-    });
+  await step("is reported when its locale is not installed", async () => {
+    await primary.queryLocally("update pg_database set datcollate = 'xx_XX.UTF-8' where datname = 'shop'");
 
-    assertEquals((await cluster.settled()).epoch, epoch);
-  }));
+    await untilHealth(cluster, /locale\s+is\s+incompatible/, { spareNodes: 0 });
+
+    await primary.query("drop database shop");
+    await untilHealthy(cluster);
+  });
+
+  await step("has caused no failover, which would have begun a new epoch", async () => {
+    const after = await cluster.settled();
+
+    assertEquals(after.epoch, epoch);
+  });
+});

@@ -1,29 +1,45 @@
 /**
- * Tests the guard: a separate process that stops a primary whose pgraft node has died.
+ * Tests the guard: a separate process that stops a primary's PostgreSQL when its pgraft process, the agent, has died
+ * (R8 in docs/internals/rules.md).
+ *
+ * The cluster has three nodes. The steps of a test share its cluster, and run in order until one fails. An epoch is the
+ * term of one primary: `untilWritable(epoch)` waits for the primary of a later one.
  *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { withPgCluster } from "../../kits/postgres/mod.ts";
+import type { PgNode } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { testSteps } from "../ordered_steps.ts";
 
-Deno.test("R8: the guard stops a primary whose node exits because it cannot write its Raft log", () =>
-  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
-    const { primary, epoch } = await cluster.settled();
-    const [standby] = await cluster.standbys();
-    assert(standby);
-    await cluster.transferLeadership(standby.agent);
+/**
+ * Makes a node's Raft directory read-only. That only matters once its log needs a new file, so this writes large
+ * entries through the Raft leader until the node's agent exits. Returns the exit code.
+ */
+async function breakRaftLog({ agent }: PgNode, leader: PgNode): Promise<number> {
+  await Deno.chmod(join(agent.directory, "raft"), 0o500);
+  const { code } = await until(async () => {
+    await leader.agent.client.put("filler", "x".repeat(500_000));
+    return agent.process().status();
+  }, { what: "the log needs a new file, and the node exits", timeoutMs: CHANGE_TIMEOUT_MS, longestPauseMs: 1 });
+  return code;
+}
 
-    // The read-only directory only matters once the log needs a new file, so the log is filled with large entries.
-    await Deno.chmod(join(primary.agent.directory, "raft"), 0o500);
-    await until(async () => {
-      await standby.agent.client.put("filler", "x".repeat(500_000));
-      return primary.agent.process().status();
-    }, { what: "the log needs a new file, and the node exits", timeoutMs: CHANGE_TIMEOUT_MS, longestPauseMs: 1 });
-    assertEquals(primary.agent.process().status()?.code, 1);
+testSteps("when the primary cannot write its Raft log", { flags: LONG_TIMEOUT_FLAGS }, async (cluster, step) => {
+  const { primary, epoch } = await cluster.settled();
+  const leader = present((await cluster.standbys())[0], "a standby");
+  await cluster.transferLeadership(leader.agent);
 
-    await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
-    await primary.stopped();
-  }));
+  await step("its agent exits with an error", async () => {
+    const exitCode = await breakRaftLog(primary, leader);
+
+    assertEquals(exitCode, 1);
+  });
+
+  await step("a standby takes over", () => cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS));
+
+  await step("the guard stops its PostgreSQL", () => primary.stopped());
+});

@@ -1,6 +1,14 @@
 /**
- * Tests failure detection and failover while a system catalog is locked. Such a lock blocks new logins, including the
- * agent's, on the primary and on every standby that replays it.
+ * Tests failure detection and failover while a system catalog is locked (R37 in docs/internals/rules.md). Such a lock
+ * blocks new logins, including the agent's, on the primary and on every standby that replays it.
+ *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. A witness is an extra
+ * node that only votes in Raft. An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary of a
+ * later one, and `settled()` until all standbys stream. A test under load has clients insert rows throughout
+ * (`ledger`), and fails if an acknowledged row is lost. `before` is the primary and the epoch at its start.
+ * `reportDowntime()` waits for writes to resume, and prints the delay. The steps of a test share its cluster, and run
+ * in order until one fails.
  *
  * @module
  */
@@ -16,7 +24,9 @@ import {
   testUnderLoad,
   untilStatusMessage,
 } from "../../kits/postgres/fault_test_kit.ts";
-import type { PgNode, WireConnection } from "../../kits/postgres/mod.ts";
+import type { PgCluster, PgNode, WireConnection } from "../../kits/postgres/mod.ts";
+import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
+import { testStepsUnderLoad } from "../ordered_steps.ts";
 
 const CATALOG_LOCKED = /lock on a system catalog/;
 
@@ -55,103 +65,133 @@ async function holdLock(primary: PgNode, statement: string, database = "postgres
   return session;
 }
 
-testUnderLoad("R37: a catalog that is locked for 30 s causes no failover", {}, async ({ cluster, before }) => {
-  using session = await holdLock(before.primary, "reindex table pg_authid");
-  await untilStatusMessage(cluster, before.primary, CATALOG_LOCKED);
-
-  const processCount = before.primary.processes().length;
-  await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
-  // Logins that wait for the lock must not use up the connection slots.
-  assert(before.primary.processes().length < processCount + 10);
-
-  await session.query("commit");
+/** Waits for a healthy cluster, and asserts that its primary and epoch are still those from the start of the test. */
+async function assertNoFailover({ cluster, before }: FaultUnderLoad): Promise<void> {
   assertEquals(await cluster.settled(), before);
-  assertEquals((await cluster.history()).length, 1);
-});
+}
 
-testUnderLoad("a primary is not reported as writable while a lock blocks all logins", {}, async (scenario) => {
-  const { cluster, before } = scenario;
-  const untilWritable = (isWritable: boolean, when: string): Promise<true> =>
-    until(async () => (await cluster.view()).service?.writable === isWritable || null, {
-      what: `writable is ${isWritable} ${when}`,
-      timeoutMs: 30_000,
-    });
+function untilStatusSays(cluster: PgCluster, { writable }: { writable: boolean }): Promise<true> {
+  return until(async () => (await cluster.view()).service?.writable === writable || null, {
+    what: `writable is ${writable}`,
+    timeoutMs: 30_000,
+  });
+}
 
-  // A lock on pg_authid also blocks the agent's open session. One on pg_db_role_setting blocks only logins.
-  for (const catalog of ["pg_authid", "pg_db_role_setting"]) {
-    using session = await holdLock(before.primary, `lock table ${catalog}`);
-    await untilWritable(false, `with ${catalog} locked`);
+testStepsUnderLoad("a catalog that is locked for 30 s", {}, async (scenario, step) => {
+  const { cluster, before: { primary } } = scenario;
+  using session = await holdLock(primary, "reindex table pg_authid");
+
+  await step("is reported in the primary's status", () => untilStatusMessage(cluster, primary, CATALOG_LOCKED));
+
+  await step("does not fill the connection slots with waiting logins", async () => {
+    const processesBefore = primary.processes().length;
+
+    await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
+
+    const newProcesses = primary.processes().length - processesBefore;
+    assert(newProcesses < 10, `${newProcesses} new processes`);
+  });
+
+  await step("causes no failover", async () => {
     await session.query("commit");
-    await untilWritable(true, `after the lock on ${catalog}`);
-  }
 
-  assertEquals(await cluster.settled(), before);
+    await assertNoFailover(scenario);
+    const history = await cluster.history();
+    assertEquals(history.length, 1, "The history must have only the bootstrap");
+  });
 });
 
-testUnderLoad("R37: no lock on a catalog that logins read causes a failover", {
-  flags: { "cluster-failover-timeout": "1s" },
-}, async ({ cluster, before }) => {
-  for (const catalog of await listLoginCatalogs(before.primary)) {
-    using session = await holdLock(before.primary, `lock table ${catalog}`);
-    // The lock is held for longer than the failover timeout.
-    await session.query("select pg_sleep(2.5); commit");
+const LOGIN_BLOCKERS = [
+  { name: "that blocks logins and the agent's open session", catalog: "pg_authid" },
+  { name: "that blocks only logins", catalog: "pg_db_role_setting" },
+];
 
-    assertEquals(await cluster.settled(), before, catalog);
+testStepsUnderLoad("a primary that clients cannot log in to", {}, async (scenario, step) => {
+  const { cluster, before: { primary } } = scenario;
+
+  for (const { name, catalog } of LOGIN_BLOCKERS) {
+    await step(`is reported as not writable for the duration of a lock ${name}`, async () => {
+      using session = await holdLock(primary, `lock table ${catalog}`);
+      await untilStatusSays(cluster, { writable: false });
+
+      await session.query("commit");
+      await untilStatusSays(cluster, { writable: true });
+    });
+  }
+
+  await step("is not replaced because of these locks", () => assertNoFailover(scenario));
+});
+
+const ONE_SECOND_TIMEOUT = { flags: { "cluster-failover-timeout": "1s" } };
+
+testStepsUnderLoad("a lock that outlasts the failover timeout", ONE_SECOND_TIMEOUT, async (scenario, step) => {
+  const { primary } = scenario.before;
+
+  for (const catalog of await listLoginCatalogs(primary)) {
+    await step(`causes no failover if it is on ${catalog}`, async () => {
+      using session = await holdLock(primary, `lock table ${catalog}`);
+
+      await session.query("select pg_sleep(2.5); commit");
+
+      await assertNoFailover(scenario);
+    });
   }
 });
 
-testUnderLoad("R37: a primary that dies with a catalog locked is replaced", {}, async ({ cluster, ledger, before }) => {
+testStepsUnderLoad("a single failover replaces a primary that dies", {}, async ({ cluster, ledger, before }, step) => {
   await before.primary.query("create database other");
-  const cases: [statement: string, database: string][] = [
-    ...(await listLoginCatalogs(before.primary)).map((name): [string, string] => [`lock table ${name}`, "postgres"]),
-    ["reindex table pg_authid", "postgres"],
-    ["lock table pg_authid", "other"],
-    ["lock table pg_class, pg_attribute", "other"],
+  const catalogs = await listLoginCatalogs(before.primary);
+  const locks = [
+    ...catalogs.map((catalog) => ({ statement: `lock table ${catalog}`, database: "postgres" })),
+    { statement: "reindex table pg_authid", database: "postgres" },
+    { statement: "lock table pg_authid", database: "other" },
+    { statement: "lock table pg_class, pg_attribute", database: "other" },
   ];
 
-  for (const [statement, database] of cases) {
-    const { primary, epoch } = await cluster.settled();
-    using _session = await holdLock(primary, statement, database);
+  for (const { statement, database } of locks) {
+    await step(`after "${statement}" in the database ${database}`, async () => {
+      const { primary, epoch } = await cluster.settled();
+      using _session = await holdLock(primary, statement, database);
 
-    const sinceMs = await primary.kill();
-    await cluster.untilWritable(epoch);
-    await reportDowntime(ledger, sinceMs, `${statement} in ${database}`);
+      const killedAtMs = await primary.kill();
 
-    primary.restart();
-    assertEquals((await cluster.settled()).epoch, epoch + 1, statement);
+      await cluster.untilWritable(epoch);
+      await reportDowntime(ledger, killedAtMs, `${statement} in ${database}`);
+      primary.restart();
+      const after = await cluster.settled();
+      assertEquals(after.epoch, epoch + 1);
+    });
   }
 });
 
-testUnderLoad(
-  "R16, R37: the winner catches up from a standby whose catalog is locked",
-  {},
-  async ({ cluster, before }) => {
-    const [source, target] = await bothStandbys(cluster);
-    const { primary, epoch } = before;
-    assertEquals(
-      (await primary.agent.client.request("PUT", `/v1/nodes/${source.id}/tags`, { nofailover: true })).kind,
-      "ok",
-    );
+testUnderLoad("a failover fetches missing WAL from a standby whose catalog is locked (R16)", {}, async (scenario) => {
+  const { cluster, before: { primary, epoch } } = scenario;
+  const [locked, candidate] = await bothStandbys(cluster);
+  // The tag makes the other standby the only one that may be promoted.
+  const tagging = await primary.agent.client.request("PUT", `/v1/nodes/${locked.id}/tags`, { nofailover: true });
+  assertEquals(tagging.kind, "ok");
+  // The candidate misses 40 MB of WAL, and the lock that follows it.
+  await freezeProcessByTitle(primary, new RegExp(`walsender ${roleName(candidate.id)} `));
+  using session = await primary.connect();
+  await session.query("select pg_logical_emit_message(true, 'test', repeat('x', 40 << 20))", LONG_STATEMENT_MS);
+  await session.query("begin; lock table pg_authid; select pg_switch_wal()");
+  await untilStatusMessage(cluster, locked, CATALOG_LOCKED);
 
-    // The only candidate misses 40 MB of WAL, which it must fetch from the locked standby.
-    await freezeProcessByTitle(primary, new RegExp(`walsender ${roleName(target.id)} `));
-    using session = await primary.connect();
-    await session.query("select pg_logical_emit_message(true, 'test', repeat('x', 40 << 20))", LONG_STATEMENT_MS);
-    await session.query("begin; lock table pg_authid; select pg_switch_wal()");
-    await untilStatusMessage(cluster, source, CATALOG_LOCKED);
+  await primary.kill();
 
-    await primary.kill();
-    assertEquals(await cluster.untilWritable(epoch), { primary: target, epoch: epoch + 1 });
-    primary.restart();
-  },
-);
+  const after = await cluster.untilWritable(epoch);
+  assertEquals(after.primary, candidate);
+  assertEquals(after.epoch, epoch + 1);
+  primary.restart();
+});
 
 for (const size of [1, 3]) {
   testUnderLoad(
-    `R37: a ${size}-node cluster recovers from a power loss while a catalog is locked`,
+    `a ${size}-node cluster recovers from a power loss while a catalog is locked`,
     { size },
     async ({ cluster, before: { primary, epoch } }) => {
       using session = await primary.connect();
+      // Switching the segment flushes the WAL record of the lock.
       await session.query("begin; lock table pg_authid, pg_attribute; select pg_switch_wal()");
 
       await Promise.all(cluster.nodes.map((node) => node.kill()));
@@ -162,17 +202,20 @@ for (const size of [1, 3]) {
   );
 }
 
-testUnderLoad("R6, R37: a commit that holds a catalog lock completes after the only standby dies", {
-  size: 2,
-  witness: true,
-}, async ({ cluster, before }) => {
-  const standby = present((await cluster.standbys())[0], "a standby");
-  using session = await holdLock(before.primary, "reindex table pg_authid");
-  await untilStatusMessage(cluster, before.primary, CATALOG_LOCKED);
+testUnderLoad(
+  "a commit that holds a catalog lock completes after the only standby dies (R6)",
+  { size: 2, witness: true },
+  async (scenario) => {
+    const { cluster, before: { primary } } = scenario;
+    const standby = present((await cluster.standbys())[0], "a standby");
+    using session = await holdLock(primary, "reindex table pg_authid");
+    await untilStatusMessage(cluster, primary, CATALOG_LOCKED);
 
-  await standby.kill();
-  await session.query("commit");
+    await standby.kill();
 
-  standby.restart();
-  assertEquals(await cluster.settled(), before);
-});
+    // The commit waits until the agent, which cannot log in, has told the primary to go on without the standby.
+    await session.query("commit");
+    standby.restart();
+    await assertNoFailover(scenario);
+  },
+);

@@ -1,5 +1,15 @@
 /**
- * Tests PostgreSQL ports that other nodes cannot reach, or that another program has taken.
+ * Tests PostgreSQL ports that other nodes cannot reach, or that another program has taken, and the failovers that an
+ * operator requests in such cases. The nodes' pgraft processes keep reaching each other throughout.
+ *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. A witness is an extra
+ * node that only votes in Raft. An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary of a
+ * later one, and `settled()` until all standbys stream. A test under load has clients insert rows throughout
+ * (`ledger`), and fails if an acknowledged row is lost. `before` is the primary and the epoch at its start.
+ * `reportDowntime()` waits for writes to resume, and prints the delay. `runCtl()` runs `pgraft ctl` and expects
+ * success, while `tryCtl()` returns any outcome. The steps of a test share its cluster, and run in order until one
+ * fails. Numbers such as R9 refer to docs/internals/rules.md.
  *
  * @module
  */
@@ -9,6 +19,7 @@ import { nullIfClosed, nullIfMissing, present } from "../../../base/mod.ts";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
+import { print } from "../../kits/base/print.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
@@ -23,117 +34,146 @@ import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { INSTANCE } from "../../wording/patterns/instance.ts";
+import { orderedSteps, type Step, testSteps, testStepsUnderLoad } from "../ordered_steps.ts";
 import { PortProxies } from "./port_proxies.ts";
 
 const NODE_LOSS_TOLERATED = /Survives the loss of one node/;
 const POSTGRES_UNREACHABLE = /Could not connect to PostgreSQL on node/;
-/** Like `testUnderLoad()`, with a proxy in front of each node's PostgreSQL port. */
+const KB = 1024;
 
-function testWithProxies(name: string, run: (scenario: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
-  Deno.test(name, async () => {
+/** Like `testStepsUnderLoad()`. The nodes reach each other's PostgreSQL through proxies, which clients bypass. */
+function testWithProxies(
+  name: string,
+  run: (scenario: FaultUnderLoad, proxies: PortProxies, step: Step) => Promise<void>,
+): void {
+  Deno.test(name, async (t) => {
     await using proxies = new PortProxies();
     await withPgCluster(
       { advertise: proxies.advertise },
-      (cluster) => underLoad(cluster, (scenario) => run(scenario, proxies), "light"),
+      (cluster) => underLoad(cluster, (scenario) => run(scenario, proxies, orderedSteps(t)), "light"),
     );
   });
 }
 
-testWithProxies(
-  "R40: a primary that its standbys can't reach is replaced",
-  async ({ cluster, ledger, before }, proxies) => {
-    const sinceMs = performance.now();
-    proxies.cut(before.primary);
+async function reasonOfLastFailover(cluster: PgCluster): Promise<unknown> {
+  const [latest] = await cluster.history();
+  return latest?.reason;
+}
 
-    assertNotEquals((await cluster.untilWritable(before.epoch)).primary, before.primary);
-    await reportDowntime(ledger, sinceMs, "the primary's port cut");
-    assertEquals((await cluster.history())[0]?.reason, "unreachable");
-    await cluster.settled();
-  },
-);
+testWithProxies("a primary that its standbys cannot reach is replaced (R40)", async (scenario, proxies) => {
+  const { cluster, ledger, before } = scenario;
 
-testWithProxies(
-  "R40: a primary whose streams block again after each reconnection is replaced",
-  async ({ cluster, ledger, before }, proxies) => {
-    await before.primary.query("select pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))");
-    const sinceMs = performance.now();
-    // No connection gets past the message of 1 MB, because it stalls after 64 kB.
-    proxies.limit(before.primary, 1 << 16);
+  const cutAtMs = performance.now();
+  proxies.cut(before.primary);
 
-    await cluster.untilWritable(before.epoch);
-    await reportDowntime(ledger, sinceMs, "streams that block");
-    assertEquals((await cluster.history())[0]?.reason, "unreachable");
-    proxies.limit(before.primary, Infinity);
-  },
-);
+  const { primary } = await cluster.untilWritable(before.epoch);
+  assertNotEquals(primary.id, before.primary.id);
+  await reportDowntime(ledger, cutAtMs, "the primary's port cut");
+  assertEquals(await reasonOfLastFailover(cluster), "unreachable");
+  await cluster.settled();
+});
 
-Deno.test("R6: a primary cut off from its only standby continues alone, and a failover loses nothing", async () => {
+testWithProxies("a primary whose streams keep stalling is replaced (R40)", async (scenario, proxies) => {
+  const { cluster, ledger, before } = scenario;
+  await before.primary.query("select pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))");
+
+  // Each new stream starts before this message of 1 MB, and stalls in the middle of it.
+  const limitedAtMs = performance.now();
+  proxies.limit(before.primary, 64 * KB);
+
+  await cluster.untilWritable(before.epoch);
+  await reportDowntime(ledger, limitedAtMs, "streams that block");
+  assertEquals(await reasonOfLastFailover(cluster), "unreachable");
+  proxies.limit(before.primary, Infinity);
+});
+
+Deno.test("a primary that is cut off from its only standby (R6)", async (t) => {
+  const step = orderedSteps(t);
   await using proxies = new PortProxies();
   await withPgCluster({ size: 2, witness: true, advertise: proxies.advertise }, async (cluster) => {
-    const { primary, epoch } = await cluster.settled();
+    const before = await cluster.settled();
 
-    proxies.cut(primary);
-    await primary.query("create table alone as select 1", CHANGE_TIMEOUT_MS);
-    assertEquals((await cluster.untilWritable()).epoch, epoch);
+    await step("continues to commit alone", async () => {
+      proxies.cut(before.primary);
 
-    const [standby] = await cluster.standbys();
-    await runCtl(cluster, `failover ${standby?.id} --yes`);
+      await before.primary.query("create table alone as select 1", CHANGE_TIMEOUT_MS);
+      const { epoch } = await cluster.untilWritable();
+      assertEquals(epoch, before.epoch);
+    });
 
-    const next = await cluster.untilWritable(epoch);
-    assertNotEquals(next.primary.id, primary.id);
-    assertEquals(await valueOn(next.primary, "table alone"), "1");
+    await step("hands those commits over in a requested failover", async () => {
+      const standby = present((await cluster.standbys())[0], "a standby");
+
+      await runCtl(cluster, `failover ${standby.id} --yes`);
+
+      const { primary } = await cluster.untilWritable(before.epoch);
+      assertEquals(primary.id, standby.id);
+      assertEquals(await valueOn(primary, "table alone"), "1");
+    });
   });
 });
 
-testWithProxies(
-  "R32: the target of a failover wins, although the old primary has more WAL",
-  async ({ cluster, before }, proxies) => {
-    await runCtl(cluster, "failover pause");
-    const [, target] = await bothStandbys(cluster);
+testWithProxies("with failover paused and the primary's port cut (R32)", async ({ cluster, before }, proxies, step) => {
+  await runCtl(cluster, "failover pause");
+  const [, target] = await bothStandbys(cluster);
+  proxies.cut(before.primary);
 
-    proxies.cut(before.primary);
+  await step("the unreachable port is reported", async () => {
     await untilStatusMessage(cluster, target, POSTGRES_UNREACHABLE);
-    assertMatch(await runCtl(cluster, "failover status"), POSTGRES_UNREACHABLE);
 
+    assertMatch(await runCtl(cluster, "failover status"), POSTGRES_UNREACHABLE);
+  });
+
+  await step("the target of a failover wins, although the old primary has more WAL", async () => {
     await runCtl(cluster, `failover ${target.id} --yes`);
 
-    assertEquals((await cluster.untilWritable(before.epoch)).primary, target);
-    await runCtl(cluster, "failover resume");
-  },
-);
+    const { primary } = await cluster.untilWritable(before.epoch);
+    assertEquals(primary, target);
+  });
+
+  await runCtl(cluster, "failover resume");
+});
+
+testStepsUnderLoad("a failover to a node in maintenance (R32)", {}, async ({ cluster, before }, step) => {
+  const [target] = await bothStandbys(cluster);
+  await runCtl(cluster, `maintenance ${target.id} on`);
+
+  await step("is rejected", async () => {
+    const { code, err } = await tryCtl(cluster, `failover ${target.id} --yes`);
+
+    assertNotEquals(code, 0);
+    assertMatch(err, /is in maintenance/);
+  });
+
+  await step("is rejected even with --allow-data-loss", async () => {
+    const { code, err } = await tryCtl(cluster, `failover ${target.id} --yes --allow-data-loss`);
+
+    assertNotEquals(code, 0);
+    assertMatch(err, /is in maintenance/);
+  });
+
+  await step("leaves the primary running", async () => assertEquals(await cluster.settled(), before));
+});
 
 testUnderLoad(
-  "R32: a failover to an ineligible target is rejected before anything is stopped",
-  {},
-  async ({ cluster, before }) => {
-    const [target] = await bothStandbys(cluster);
-    await runCtl(cluster, `maintenance ${target.id} on`);
-
-    for (const flags of ["", "--allow-data-loss"]) {
-      const { code, err } = await tryCtl(cluster, `failover ${target.id} --yes ${flags}`);
-      assertNotEquals(code, 0);
-      assertMatch(err, /is in maintenance/);
-    }
-
-    assertEquals(await cluster.settled(), before);
-  },
-);
-
-testUnderLoad(
-  "R32: a lagging failover target first fetches the missing WAL from another standby",
+  "a lagging failover target first fetches the missing WAL from another standby (R32)",
   {},
   async ({ cluster, ledger, before }) => {
     const [, target] = await bothStandbys(cluster);
     await runCtl(cluster, "failover pause");
     await freezeProcessByTitle(before.primary, new RegExp(`walsender ${roleName(target.id)} `));
-    await ledger.untilAcknowledged(20);
+    const rowsThatTargetLacks = 20;
+    await ledger.untilAcknowledged(rowsThatTargetLacks);
 
     await runCtl(cluster, `failover ${target.id} --yes`);
-    assertEquals((await cluster.untilWritable(before.epoch)).primary, target);
+
+    const { primary } = await cluster.untilWritable(before.epoch);
+    assertEquals(primary, target);
     await runCtl(cluster, "failover resume");
   },
 );
 
+/** Restarts a node's agent with a new listen address, and waits until PostgreSQL uses it. */
 async function restartWithListenHost(cluster: PgCluster, node: PgNode, host: string): Promise<void> {
   const file = join(cluster.root, `node${node.id}`, "pgraft.conf");
   const setting = new RegExp(`^listen = .*:${node.port}$`, "m");
@@ -145,24 +185,36 @@ async function restartWithListenHost(cluster: PgCluster, node: PgNode, host: str
   });
 }
 
-Deno.test("a running PostgreSQL moves to a new listen address, both as a standby and as the primary", () =>
-  withPgCluster({}, async (cluster) => {
-    const { primary } = await cluster.settled();
-    const [standby] = await bothStandbys(cluster);
-    await primary.query("create table kept as select 1");
+testSteps("a change of the listen address, there and back", {}, async (cluster, step) => {
+  const { primary } = await cluster.settled();
+  const [standby] = await bothStandbys(cluster);
+  await primary.query("create table kept as select 1");
 
-    for (const node of [standby, primary]) {
+  for (const [role, node] of Object.entries({ "a standby": standby, "the primary": primary })) {
+    await step(`is applied on ${role} without losing data`, async () => {
       await restartWithListenHost(cluster, node, "127.0.0.2");
       await restartWithListenHost(cluster, node, "127.0.0.1");
-      assertEquals((await (await cluster.settled()).primary.query("table kept")).rows, [["1"]]);
-    }
 
-    // The history lists the newest record first, so this is the first change after the bootstrap.
-    assertEquals((await cluster.history()).at(-2)?.reason, "restart");
-  }));
+      const after = await cluster.settled();
+      const { rows } = await after.primary.query("table kept");
+      assertEquals(rows, [["1"]]);
+    });
+  }
 
-/** Listens on a node's PostgreSQL port, like another server, and counts the logins of clients. */
-function occupyPort({ port }: PgNode): AsyncDisposable & { readonly logins: () => number } {
+  await step("is recorded as a restart of the primary", async () => {
+    const [_bootstrap, firstChange] = (await cluster.history()).toReversed();
+
+    assertEquals(firstChange?.reason, "restart");
+  });
+});
+
+/** Another program on a node's PostgreSQL port. */
+interface Squatter extends AsyncDisposable {
+  /** Counts the startup packets for the user postgres that have reached it. */
+  logins(): number;
+}
+
+function occupyPort({ port }: PgNode): Squatter {
   const listener = Deno.listen({ hostname: "127.0.0.1", port });
   let logins = 0;
   const serve = async (connection: Deno.Conn): Promise<void> => {
@@ -181,6 +233,12 @@ function occupyPort({ port }: PgNode): AsyncDisposable & { readonly logins: () =
   };
 }
 
+/** Runs a function while another program has the PostgreSQL port of a dead node. */
+async function whilePortIsTaken(node: PgNode, run: (squatter: Squatter) => Promise<void>): Promise<void> {
+  await using squatter = occupyPort(node);
+  await run(squatter);
+}
+
 /** Waits until the status on each running node names the taken port of a node. */
 async function untilAllReportTakenPort(cluster: PgCluster, taken: PgNode): Promise<void> {
   for (const { id } of cluster.cluster.up()) {
@@ -194,141 +252,193 @@ async function untilAllReportTakenPort(cluster: PgCluster, taken: PgNode): Promi
   }
 }
 
-Deno.test("a node whose PostgreSQL port is taken still votes and routes, reports the conflict, and recovers", () =>
-  withPgCluster({}, async (cluster) => {
-    const { primary: taken, epoch } = await cluster.settled();
-    await taken.query("create table kept as select 1");
-    await taken.kill();
-
-    {
-      await using foreign = occupyPort(taken);
-      taken.restart();
-      const { primary } = await cluster.untilWritable(epoch);
-      await untilAllReportTakenPort(cluster, taken);
-
-      for (const { router } of cluster.nodes) {
-        for (const port of [router.readWrite, router.readOnly]) {
-          await until(async () => {
-            using session = await connectPostgres({ address: { host: "127.0.0.1", port } });
-            assertEquals((await session.query("table kept")).rows, [["1"]]);
-          }, { what: `the router port ${port} leads to the cluster` });
-        }
-      }
-      assertEquals(foreign.logins(), 0);
-
-      // Without the third node, the quorum needs this one's vote.
-      const third = present(cluster.nodes.find((node) => node !== taken && node !== primary), "a third node");
-      await third.killAgent();
-      await until(async () => {
-        const { code, err } = await runMain(["ctl", "--api", ctlSocketOf(cluster, taken.id), "kv", "put", "a", "b"]);
-        assertEquals(code, 0, err);
-      }, { what: "two nodes commit" });
-      third.restart();
-    }
-
-    await cluster.settled();
-    assertEquals(await valueOn(taken, "table kept"), "1");
-  }));
-
-for (const outage of ["power loss", "clean shutdown"]) {
-  Deno.test(`after a ${outage} of all nodes, a primary whose PostgreSQL port is taken is replaced`, () =>
-    withPgCluster({}, async (cluster) => {
-      const { primary: taken, epoch } = await cluster.settled();
-      await taken.query("create table kept as select 1");
-      for (const standby of await bothStandbys(cluster)) await standby.kill();
-      // The primary has the most WAL, and so would be preferred.
-      await taken.query("set synchronous_commit = local; create table unconfirmed ()");
-
-      if (outage === "clean shutdown") {
-        await taken.agent.terminate();
-        Deno.kill(present(taken.postmaster(), "a postmaster"), "SIGINT");
-        await taken.stopped();
-      } else {
-        await taken.kill();
-      }
-
-      {
-        await using _foreign = occupyPort(taken);
-        for (const node of cluster.nodes) node.restart();
-        const { primary } = await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
-        assertEquals(await valueOn(primary, "table kept"), "1");
-        await untilAllReportTakenPort(cluster, taken);
-      }
-      await cluster.settled();
-    }));
+/** Waits until a client can read the table `kept` through both ports of every node's connection router. */
+async function untilAllRoutersServe({ nodes }: PgCluster): Promise<void> {
+  for (const port of nodes.flatMap(({ router }) => [router.readWrite, router.readOnly])) {
+    await until(async () => {
+      using session = await connectPostgres({ address: { host: "127.0.0.1", port } });
+      assertEquals((await session.query("table kept")).rows, [["1"]]);
+    }, { what: `the router port ${port} leads to the cluster` });
+  }
 }
 
-Deno.test("a single node whose PostgreSQL port is taken reports it, and becomes the primary once it is free", () =>
-  withPgCluster({ size: 1 }, async (cluster) => {
-    const { primary, epoch } = await cluster.settled();
-    await primary.kill();
+/** Waits until a write to the key-value store succeeds through a node, which takes a Raft quorum. */
+async function untilRaftCommits(cluster: PgCluster, { id }: PgNode): Promise<void> {
+  await until(async () => {
+    const { code, err } = await runMain(["ctl", "--api", ctlSocketOf(cluster, id), "kv", "put", "a", "b"]);
+    assertEquals(code, 0, err);
+  }, { what: "two nodes commit" });
+}
 
-    {
-      await using _foreign = occupyPort(primary);
+testSteps("a primary that returns to find its PostgreSQL port taken", {}, async (cluster, step) => {
+  const { primary: taken, epoch } = await cluster.settled();
+  await taken.query("create table kept as select 1");
+  await taken.kill();
+
+  await whilePortIsTaken(taken, async (squatter) => {
+    taken.restart();
+
+    const { primary } = await step("is replaced", () => cluster.untilWritable(epoch));
+
+    await step("is reported by every node", () => untilAllReportTakenPort(cluster, taken));
+
+    await step("has no client routed to that port", async () => {
+      await untilAllRoutersServe(cluster);
+
+      assertEquals(squatter.logins(), 0);
+    });
+
+    await step("still votes in Raft", async () => {
+      const third = present(cluster.nodes.find((node) => node !== taken && node !== primary), "a third node");
+
+      await third.killAgent();
+
+      await untilRaftCommits(cluster, taken);
+      third.restart();
+    });
+  });
+
+  await step("rejoins once the port is free", async () => {
+    await cluster.settled();
+
+    assertEquals(await valueOn(taken, "table kept"), "1");
+  });
+});
+
+async function shutDownCleanly(node: PgNode): Promise<void> {
+  await node.agent.terminate();
+  Deno.kill(present(node.postmaster(), "a postmaster"), "SIGINT");
+  await node.stopped();
+}
+
+const OUTAGES = [
+  { name: "power loss", stopPrimary: (node: PgNode): Promise<unknown> => node.kill() },
+  { name: "clean shutdown", stopPrimary: shutDownCleanly },
+];
+
+for (const { name, stopPrimary } of OUTAGES) {
+  testSteps(`after a ${name} with all nodes down, a primary whose port is taken`, {}, async (cluster, step) => {
+    const { primary: taken, epoch } = await cluster.settled();
+    await taken.query("create table kept as select 1");
+    for (const standby of await bothStandbys(cluster)) await standby.kill();
+    await taken.query("set synchronous_commit = local; create table unconfirmed ()");
+    await stopPrimary(taken);
+
+    await whilePortIsTaken(taken, async () => {
+      await step("is replaced, although it has the most WAL", async () => {
+        for (const node of cluster.nodes) node.restart();
+
+        const { primary } = await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
+        assertEquals(await valueOn(primary, "table kept"), "1");
+      });
+
+      await step("is reported by every node", () => untilAllReportTakenPort(cluster, taken));
+    });
+
+    await step("rejoins once the port is free", () => cluster.settled());
+  });
+}
+
+testSteps("a single node whose PostgreSQL port is taken", { size: 1 }, async (cluster, step) => {
+  const { primary, epoch } = await cluster.settled();
+  await primary.kill();
+
+  await step("reports the conflict", () =>
+    whilePortIsTaken(primary, async () => {
       primary.restart();
+
       await untilAllReportTakenPort(cluster, primary);
-    }
+    }));
 
+  await step("accepts writes once the port is free", async () => {
     await cluster.untilWritable(epoch);
+
     await primary.query("create table written ()");
-  }));
+  });
+});
 
-testWithProxies(
-  "a streaming standby that other nodes cannot reach does not count toward fault tolerance",
-  async ({ cluster }, proxies) => {
-    const [standby] = await bothStandbys(cluster);
-    const untilStatus = (text: RegExp): Promise<void> =>
-      until(async () => assertMatch((await tryCtl(cluster, "status")).out, text), { what: `status says ${text}` });
-    await untilStatus(NODE_LOSS_TOLERATED);
+function untilStatus(cluster: PgCluster, text: RegExp): Promise<void> {
+  return until(async () => assertMatch((await tryCtl(cluster, "status")).out, text), { what: `status says ${text}` });
+}
 
+testWithProxies("a streaming standby that other nodes cannot reach", async ({ cluster }, proxies, step) => {
+  const [standby] = await bothStandbys(cluster);
+  await untilStatus(cluster, NODE_LOSS_TOLERATED);
+
+  await step("does not count toward fault tolerance", async () => {
     proxies.cut(standby);
     const cutAtMs = performance.now();
-    await untilStatus(/Fault tolerance is unknown|Writes may stop if a node is lost/);
-    // deno-lint-ignore no-console
-    console.log(`"Survives" was claimed for ${Math.round(performance.now() - cutAtMs)} ms after the port was blocked`);
 
-    await untilStatus(/Writes may stop if a node is lost[^]*cannot connect to PostgreSQL on node/);
-    assertMatch((await tryCtl(cluster, `switchover ${standby.id} --yes`)).err, /cannot connect to PostgreSQL on node/);
+    await untilStatus(cluster, /Fault tolerance is unknown|Writes may stop if a node is lost/);
+    print(`"Survives" was claimed for ${Math.round(performance.now() - cutAtMs)} ms after the port was blocked`);
+    await untilStatus(cluster, /Writes may stop if a node is lost[^]*cannot connect to PostgreSQL on node/);
+  });
 
+  await step("cannot be switched over to", async () => {
+    const { err } = await tryCtl(cluster, `switchover ${standby.id} --yes`);
+
+    assertMatch(err, /cannot connect to PostgreSQL on node/);
+  });
+
+  await step("counts again once it is reachable", async () => {
     proxies.heal();
-    await untilStatus(NODE_LOSS_TOLERATED);
-  },
-);
 
-/** How far into its segment the timeline forks. */
-const FORK_BYTES = 1 << 19;
+    await untilStatus(cluster, NODE_LOSS_TOLERATED);
+  });
+});
 
-for (const others of ["keep running", "crash too"]) {
+// A standby streams the first segment of a new timeline from its beginning, and reads that file in place of the old
+// timeline's. If the new primary dies halfway, the partial file hides WAL that the standby has (T46).
+
+/** How far into its segment the next timeline forks. */
+const FORK_BYTES = 512 * KB;
+/** The timelines of consecutive epochs are this far apart. */
+const TIMELINES_PER_EPOCH = 4;
+/** The names of WAL segments and history files begin with their timeline. */
+const TIMELINE_DIGITS = 8;
+
+/** Fills a new segment up to `FORK_BYTES`, and returns the name that it will have on the next timeline. */
+async function prepareFork(cluster: PgCluster, primary: PgNode): Promise<string> {
+  const nextTimeline = present((await cluster.view()).primary, "a primary").timeline + TIMELINES_PER_EPOCH;
+  await primary.query("select pg_switch_wal()");
+  await primary.query(`select pg_logical_emit_message(true, 'test', repeat('x', ${FORK_BYTES}))`);
+  const segment = await valueOn(primary, "select pg_walfile_name(pg_current_wal_insert_lsn())");
+  return historyFileName(nextTimeline).slice(0, TIMELINE_DIGITS) + segment.slice(TIMELINE_DIGITS);
+}
+
+async function untilAllHaveSegment(nodes: readonly PgNode[], segment: string): Promise<void> {
+  for (const { id, dataDir } of nodes) {
+    await until(() => nullIfMissing(Deno.stat(join(dataDir, "pg_wal", segment))), {
+      what: `node ${id} has ${segment}`,
+    });
+  }
+}
+
+const FATES_OF_OTHERS = [{ name: "keep running", othersCrash: false }, { name: "crash too", othersCrash: true }];
+
+for (const { name, othersCrash } of FATES_OF_OTHERS) {
   testWithProxies(
-    `T46: the cluster recovers if a new primary dies while sending its first segment, and the others ${others}`,
-    async ({ cluster, before: { primary, epoch } }, proxies) => {
+    `one failover replaces a new primary that dies while sending its first segment, if the others ${name} (T46)`,
+    async ({ cluster, before }, proxies) => {
       const [target, standby] = await bothStandbys(cluster);
-      // The timelines of consecutive epochs are 4 apart.
-      const timeline = present((await cluster.view()).primary, "a primary").timeline + 4;
-      await primary.query("select pg_switch_wal()");
-      await primary.query(`select pg_logical_emit_message(true, 'test', repeat('x', ${FORK_BYTES}))`);
-
-      // The first eight digits of a segment's name are its timeline.
-      const oldSegment = await valueOn(primary, "select pg_walfile_name(pg_current_wal_insert_lsn())");
-      const newSegment = historyFileName(timeline).slice(0, 8) + oldSegment.slice(8);
-
-      // The others get the old timeline's segment once more, and then a part of the new one's.
+      const others = [before.primary, standby];
+      const firstSegment = await prepareFork(cluster, before.primary);
+      // The others get the old timeline's segment once more, and then half of the new one's.
       proxies.limit(target, 1.5 * FORK_BYTES);
-      const switching = tryCtl(cluster, `switchover ${target.id} --yes`);
-      for (const { id, dataDir } of [primary, standby]) {
-        await until(() => nullIfMissing(Deno.stat(join(dataDir, "pg_wal", newSegment))), {
-          what: `node ${id} has ${newSegment}`,
-        });
-      }
+      const switchover = tryCtl(cluster, `switchover ${target.id} --yes`);
+      const switchoverEpoch = before.epoch + 1;
+      await untilAllHaveSegment(others, firstSegment);
 
-      const killed = others === "keep running" ? [target] : cluster.nodes;
-      await Promise.all(killed.map((node) => node.kill()));
-      for (const node of killed) if (node !== target) node.restart();
-      assertEquals((await cluster.untilWritable(epoch + 1, 40_000)).epoch, epoch + 2);
+      const crashing = othersCrash ? cluster.nodes : [target];
+      await Promise.all(crashing.map((node) => node.kill()));
+      for (const node of crashing.filter((node) => node !== target)) node.restart();
+
+      const { epoch } = await cluster.untilWritable(switchoverEpoch, 40_000);
+      assertEquals(epoch, switchoverEpoch + 1);
 
       proxies.limit(target, Infinity);
       target.restart();
-      await switching;
+      await switchover;
       await cluster.settled();
     },
   );

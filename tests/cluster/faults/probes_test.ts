@@ -1,12 +1,21 @@
 /**
  * Tests the detection of a primary that runs but cannot work: hung disks, system errors and hung walsenders.
  *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. Node 1 starts as the
+ * primary. A witness is an extra node that only votes in Raft. An epoch is the term of one primary:
+ * `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream. A test under
+ * load has clients insert rows throughout (`ledger`), and fails if an acknowledged row is lost. `before` is the primary
+ * and the epoch at its start. `runCtl()` runs `pgraft ctl` and expects success, while `tryCtl()` returns any outcome.
+ * The steps of a test share its cluster, and run in order until one fails. Numbers such as R9 refer to
+ * docs/internals/rules.md.
+ *
  * @module
  */
-import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { assertEquals, assertGreater, assertMatch, assertNotEquals, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
-import { listNames, nullIfMissing, present, sendSignal } from "../../../base/mod.ts";
+import { nullIfMissing, present, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, mountDisk } from "../../kits/base/disk.ts";
 import { print } from "../../kits/base/print.ts";
 import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
@@ -19,20 +28,21 @@ import {
   testUnderLoad,
   untilFinding,
   untilStatusMessage,
-  valueOn,
 } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgClusterOptions, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readOrEmpty } from "../../kits/postgres/processes.ts";
-import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
+import { testSteps, testStepsUnderLoad } from "../ordered_steps.ts";
 
 const testWithMounts = CAN_MOUNT ? Deno.test : Deno.test.ignore;
 
 /** The standby stalls this much earlier than the disk, so that its `failover_timeout` expires before the primary's. */
 const STANDBY_LEAD_MS = 3000;
+const WAL_DISK_MB = 512;
 
-/** A file system that can be frozen. */
+/** Mounts a file system that can be frozen, and that becomes read-only after an error. */
 async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }> {
   const root = await Deno.makeTempDir();
   const [image, path] = [join(root, "image"), join(root, "disk")];
@@ -58,265 +68,345 @@ async function untilFailover(cluster: PgCluster, epoch: number): Promise<PgNode>
   return primary;
 }
 
-/** Freezes the file system at `disk` until another node has become the primary. */
-async function assertFailoverWhileFrozen(
-  { cluster, before }: Pick<FaultUnderLoad, "cluster" | "before">,
-  disk: string,
-): Promise<void> {
+/** Freezes the file system at `disk`, which blocks all writes, until a primary of a later epoch accepts writes. */
+async function assertFailoverWhileFrozen(cluster: PgCluster, epoch: number, disk: string): Promise<void> {
   await runTool(["fsfreeze", "--freeze", disk]);
   try {
-    await untilFailover(cluster, before.epoch);
+    await untilFailover(cluster, epoch);
   } finally {
     await runTool(["fsfreeze", "--unfreeze", disk]);
   }
 }
 
+/** Injects an error, after which ext4 remounts itself read-only. */
+async function injectDiskError(disk: string): Promise<void> {
+  const mount = readOrEmpty("/proc/self/mounts").split("\n").find((line) => line.includes(disk));
+  const device = present(/^\/dev\/(\w+)/.exec(mount ?? "")?.[1], "the loop device");
+  await Deno.writeTextFile(`/sys/fs/ext4/${device}/trigger_fs_error`, "test");
+}
+
+async function reasonOfLastFailover(cluster: PgCluster): Promise<unknown> {
+  const [latest] = await cluster.history();
+  return latest?.reason;
+}
+
+/** Returns the cluster option that gives flags to node 1 only. */
+function onNode1(flags: Record<string, string>): PgClusterOptions {
+  return { flagsOf: (id) => id === 1 ? flags : {} };
+}
+
+/** Runs a function on a cluster whose primary has only its data directory on `disk`, and its WAL on another. */
+async function withPrimaryDataDisk(run: (cluster: PgCluster, disk: string) => Promise<void>): Promise<void> {
+  await using disk = await mountExt4();
+  await using walDisk = await mountDisk(WAL_DISK_MB);
+  const options = onNode1({ "postgresql-data-dir": join(disk.path, "pg"), "postgresql-wal-dir": walDisk.path });
+  await withPgCluster(options, (cluster) => run(cluster, disk.path));
+}
+
 testWithMounts(
-  "R9: a primary whose data disk hangs is replaced, with its WAL and pgraft's files elsewhere",
-  async () => {
-    await using disk = await mountExt4();
-    await using walDisk = await mountDisk(512);
-    const flags = { "postgresql-data-dir": join(disk.path, "pg"), "postgresql-wal-dir": walDisk.path };
-    await withPgCluster(
-      { flagsOf: (id) => id === 1 ? flags : {} },
-      (cluster) =>
-        underLoad(cluster, async (scenario) => {
-          assertEquals(scenario.before.primary.id, 1);
-          await assertFailoverWhileFrozen(scenario, disk.path);
-        }, "light"),
-    );
-  },
+  "a primary is replaced when only its data disk hangs (R9)",
+  () =>
+    withPrimaryDataDisk((cluster, disk) =>
+      underLoad(cluster, async ({ before }) => {
+        assertEquals(before.primary.id, 1);
+
+        await assertFailoverWhileFrozen(cluster, before.epoch, disk);
+      }, "light")
+    ),
 );
 
 testWithMounts(
-  "R6: of two database nodes, a primary whose WAL disk hangs is replaced, although its standby lags",
-  async () => {
-    await using disk = await mountExt4();
-    const flags = { "postgresql-wal-dir": disk.path };
-    await withPgCluster({ size: 2, witness: true, flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
-      const before = await cluster.settled();
-      assertEquals(before.primary.id, 1);
-      using session = await before.primary.connect();
-
-      // A hung disk also blocks reads, which a frozen file system allows.
-      await freezeProcessByTitle(before.primary, /: walsender/);
-      await session.query("set synchronous_commit = local; create table unsent ()");
-      await setTimeout(STANDBY_LEAD_MS);
-
-      await assertFailoverWhileFrozen({ cluster, before }, disk.path);
-      assertEquals((await cluster.untilWritable(before.epoch)).primary.id, 2);
-    });
-  },
-);
-
-testWithMounts(
-  "R9: a primary whose data disk becomes read-only is replaced, with its WAL and pgraft's files elsewhere",
-  async () => {
-    await using disk = await mountExt4();
-    await using walDisk = await mountDisk(512);
-    const flags = { "postgresql-data-dir": join(disk.path, "pg"), "postgresql-wal-dir": walDisk.path };
-    await withPgCluster({ flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
+  "a primary is replaced when only its data disk becomes read-only (R9)",
+  () =>
+    withPrimaryDataDisk(async (cluster, disk) => {
       const { primary, epoch } = await cluster.settled();
       assertEquals(primary.id, 1);
 
-      // An injected error makes ext4 remount itself read-only.
-      const mount = readOrEmpty("/proc/self/mounts").split("\n").find((line) => line.includes(disk.path));
-      const device = present(/^\/dev\/(\w+)/.exec(mount ?? "")?.[1], "the loop device");
-      await Deno.writeTextFile(`/sys/fs/ext4/${device}/trigger_fs_error`, "test");
+      await injectDiskError(disk);
 
       await untilFailover(cluster, epoch);
-      const [record] = await cluster.history();
-      assertEquals(record?.reason, "system_error");
-    });
-  },
+      assertEquals(await reasonOfLastFailover(cluster), "system_error");
+    }),
 );
+
+testWithMounts("a primary whose WAL disk hangs is replaced, although its only standby lags (R6)", async () => {
+  await using disk = await mountExt4();
+  const options = { size: 2, witness: true, ...onNode1({ "postgresql-wal-dir": disk.path }) };
+  await withPgCluster(options, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    assertEquals(primary.id, 1);
+    using session = await primary.connect();
+    // A hung disk also blocks the walsender's reads, which a frozen file system allows.
+    await freezeProcessByTitle(primary, /: walsender/);
+    await session.query("set synchronous_commit = local; create table unsent ()");
+    await setTimeout(STANDBY_LEAD_MS);
+
+    await assertFailoverWhileFrozen(cluster, epoch, disk.path);
+
+    const after = await cluster.untilWritable(epoch);
+    assertEquals(after.primary.id, 2);
+  });
+});
+
+testWithMounts("a primary whose tablespace hangs is replaced (R9)", async () => {
+  await using disk = await mountExt4();
+  await withPgCluster({}, (cluster) =>
+    underLoad(cluster, async ({ before }) => {
+      // The servers share a machine, so only the primary gets a link, named by an unused OID.
+      const link = join(before.primary.dataDir, "pg_tblspc/99999");
+      await Deno.symlink(disk.path, link);
+
+      await assertFailoverWhileFrozen(cluster, before.epoch, disk.path);
+
+      await Deno.remove(link);
+    }, "light"));
+});
 
 /** Deletes a server's POSIX shared memory, as systemd-logind's RemoveIPC does. New sessions then fail with 58P01. */
 async function removePosixMemory(node: PgNode): Promise<void> {
   const maps = node.processes().map((pid) => readOrEmpty(`/proc/${pid}/maps`));
   const files = new Set(maps.join("\n").match(/\/dev\/shm\/PostgreSQL\.\d+$/gm));
-  assert(files.size > 0);
+  assertGreater(files.size, 0);
   for (const file of files) await Deno.remove(file);
 }
 
 const POSIX_MEMORY = { parameters: { dynamic_shared_memory_type: "posix" } };
 
+/** Sets the soft limit on processes for a node's postmaster. Root may lack the capability, so its own user does it. */
+async function limitProcesses(node: PgNode, limit: number): Promise<void> {
+  const { uid, gid } = await Deno.stat(node.dataDir);
+  const asOwner = Deno.uid() === 0 ? ["setpriv", `--reuid=${uid}`, `--regid=${gid}`, "--clear-groups"] : [];
+  const pid = present(node.postmaster(), "a postmaster");
+  await runTool(["env", ...asOwner, "prlimit", `--pid=${pid}`, `--nproc=${limit}:`]);
+}
+
+function forbidForks(node: PgNode): Promise<void> {
+  return limitProcesses(node, 1);
+}
+
+function allowForks(node: PgNode): Promise<void> {
+  return limitProcesses(node, 4000);
+}
+
 testUnderLoad(
-  "R9: a primary that fails every login with a system error is replaced by a healthy standby",
+  "a primary that fails every login with a system error is replaced by a healthy standby (R9)",
   POSIX_MEMORY,
   async ({ cluster, before }) => {
     await removePosixMemory(before.primary);
 
-    assert(await untilFailover(cluster, before.epoch) !== before.primary);
-    assertEquals((await cluster.history())[0]?.reason, "system_error");
+    const newPrimary = await untilFailover(cluster, before.epoch);
+    assertNotEquals(newPrimary.id, before.primary.id);
+    assertEquals(await reasonOfLastFailover(cluster), "system_error");
   },
 );
 
-Deno.test("R9: a system error on all nodes causes no failover, even when a standby's agent restarts", () =>
-  withPgCluster({}, async (cluster) => {
-    const before = await cluster.settled();
-    const [standby] = await bothStandbys(cluster);
-    using session = await before.primary.connect();
+testSteps("when no postmaster can fork (R9)", {}, async (cluster, step) => {
+  const before = await cluster.settled();
+  const [standby] = await bothStandbys(cluster);
+  using session = await before.primary.connect();
+  for (const node of cluster.nodes) await forbidForks(node);
 
-    // With a limit of one process, no postmaster can fork a backend.
-    for (const node of cluster.nodes) await limitProcesses(node, "1");
-    assertMatch(await untilFinding(cluster, /^failover_deferred$/), /could not fork.*no standby can be promoted/);
+  await step("the failover is deferred, because no standby would do better", async () => {
+    const finding = await untilFinding(cluster, /^failover_deferred$/);
+
+    assertMatch(finding, /could not fork.*no standby can be promoted/);
+  });
+
+  await step("status blames a system error, not pg_hba.conf", async () => {
     const { out } = await tryCtl(cluster, "status");
+
     assertMatch(out, /system error/);
     assertNotMatch(out, /hba/);
+  });
 
+  await step("open sessions keep committing, even after a standby's agent restarts", async () => {
     await standby.killAgent();
     standby.restart();
+
+    // The sleep leaves time for a wrong failover, which would end the session.
     await session.query("select pg_sleep(10); create table survived ()", LONG_STATEMENT_MS);
+  });
 
-    for (const node of [before.primary, ...await cluster.standbys()]) await limitProcesses(node, "4000");
-    assertEquals((await cluster.untilWritable()).epoch, before.epoch);
-  }));
+  await step("the primary is unchanged once forks work again", async () => {
+    for (const node of [before.primary, ...await cluster.standbys()]) await allowForks(node);
 
-for (const isPrimaryLost of [false, true]) {
-  Deno.test(`R9: standbys without their shared memory restart, and replace a ${isPrimaryLost ? "lost" : "broken"} primary`, () =>
-    withPgCluster(POSIX_MEMORY, async (cluster) => {
-      const { primary, epoch } = await cluster.settled();
-      const standbys = await bothStandbys(cluster);
+    const { epoch } = await cluster.untilWritable();
+    assertEquals(epoch, before.epoch);
+  });
+});
 
-      for (const node of cluster.nodes) await removePosixMemory(node);
-      for (const standby of standbys) await untilStatusMessage(cluster, standby, /58P01/);
+testStepsUnderLoad("a postmaster that cannot fork (R9)", {}, async ({ cluster, ledger, before }, step) => {
+  await step("is reported on a standby", async () => {
+    const [standby] = await bothStandbys(cluster);
 
-      if (isPrimaryLost) await primary.kill();
-      const next = await untilFailover(cluster, epoch);
-      await next.query("create table recovered ()");
-      assertEquals((await cluster.untilWritable()).epoch, epoch + 1);
-    }));
+    await forbidForks(standby);
+
+    await untilStatusMessage(cluster, standby, /could not fork/);
+    await allowForks(standby);
+  });
+
+  await step("causes a failover on the primary", async () => {
+    const sinceMs = performance.now();
+    await forbidForks(before.primary);
+
+    await cluster.untilWritable(before.epoch);
+    await reportDowntime(ledger, sinceMs, "a primary that can't fork");
+    assertMatch(JSON.stringify(await cluster.history()), /could not fork/);
+  });
+});
+
+/** Deletes the shared memory of all nodes, and waits until both standbys report it. */
+async function removeAllPosixMemory(cluster: PgCluster): Promise<void> {
+  const standbys = await bothStandbys(cluster);
+  for (const node of cluster.nodes) await removePosixMemory(node);
+  for (const standby of standbys) await untilStatusMessage(cluster, standby, /58P01/);
 }
 
-Deno.test("R32: a switchover succeeds although the primary fails every login", () =>
-  withPgCluster({ ...POSIX_MEMORY, flags: { "cluster-failover-timeout": "5min" } }, async (cluster) => {
-    const { primary } = await cluster.settled();
-    await removePosixMemory(primary);
-    await until(async () => /58P01/.test((await cluster.view()).service?.text ?? "") || null, {
+async function assertRecoversInOneFailover(cluster: PgCluster, epoch: number): Promise<void> {
+  const newPrimary = await untilFailover(cluster, epoch);
+  await newPrimary.query("create table recovered ()");
+  assertEquals((await cluster.untilWritable()).epoch, epoch + 1);
+}
+
+Deno.test("standbys without their shared memory recover, to replace a primary that lacks it too (R9)", () =>
+  withPgCluster(POSIX_MEMORY, async (cluster) => {
+    const { epoch } = await cluster.settled();
+
+    await removeAllPosixMemory(cluster);
+
+    await assertRecoversInOneFailover(cluster, epoch);
+  }));
+
+Deno.test("standbys without their shared memory recover, to replace a dead primary (R9)", () =>
+  withPgCluster(POSIX_MEMORY, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    await removeAllPosixMemory(cluster);
+
+    await primary.kill();
+
+    await assertRecoversInOneFailover(cluster, epoch);
+  }));
+
+/** No automatic failover comes before the test's own command. */
+const SLOW_FAILOVER_FLAGS = { "cluster-failover-timeout": "5min" };
+
+Deno.test("a switchover succeeds although the primary fails every login (R32)", () =>
+  withPgCluster({ ...POSIX_MEMORY, flags: SLOW_FAILOVER_FLAGS }, async (cluster) => {
+    const before = await cluster.settled();
+    await removePosixMemory(before.primary);
+    await until(async () => assertMatch((await cluster.view()).service?.text ?? "", /58P01/), {
       what: "status shows the system error",
     });
 
     await runCtl(cluster, "switchover --yes");
-    assert((await cluster.settled()).primary !== primary);
+
+    const after = await cluster.settled();
+    assertNotEquals(after.primary.id, before.primary.id);
   }));
 
-Deno.test("a deleted socket is restored without a restart, also after PostgreSQL has created a new one", () =>
-  withPgCluster({ size: 1 }, async (cluster) => {
-    const { primary } = await cluster.settled();
-    const directory = join(primary.agent.directory, "run");
-    const socket = join(directory, `.s.PGSQL.${primary.port}`);
-    const inodeOf = async (path: string): Promise<unknown> => (await nullIfMissing(Deno.stat(path)))?.ino;
+async function inodeOf(path: string): Promise<unknown> {
+  return (await nullIfMissing(Deno.stat(path)))?.ino;
+}
 
-    for (const round of [1, 2]) {
-      const inode = await inodeOf(socket);
-      await until(async () => await inodeOf(join(directory, "spare_socket")) === inode || null, {
-        what: "the socket has a hard link",
-      });
+/** Deletes PostgreSQL's socket, and expects the agent to restore the same inode from the hard link that it keeps. */
+async function assertDeletedSocketIsRestored(node: PgNode): Promise<void> {
+  const socket = join(node.agent.directory, "run", `.s.PGSQL.${node.port}`);
+  const hardLink = join(node.agent.directory, "run", "spare_socket");
+  const inode = await inodeOf(socket);
+  await until(async () => await inodeOf(hardLink) === inode || null, { what: "the socket has a hard link" });
 
-      await Deno.remove(socket);
-      await until(async () => await inodeOf(socket) === inode || null, { what: `socket ${round} is restored` });
-      await primary.queryLocally("select 1");
-      await runCtl(cluster, "restart --in-place --yes");
-    }
-  }));
+  await Deno.remove(socket);
 
-Deno.test("R9: repeatedly terminating the agent's sessions causes no failover", () =>
+  await until(async () => await inodeOf(socket) === inode || null, { what: "the socket is restored" });
+  await node.queryLocally("select 1");
+}
+
+testSteps("a deleted socket", { size: 1 }, async (cluster, step) => {
+  const { primary } = await cluster.settled();
+
+  await step("is restored without a restart", () => assertDeletedSocketIsRestored(primary));
+
+  await step("is also restored after a restart has created a new one", async () => {
+    await runCtl(cluster, "restart --in-place --yes");
+
+    await assertDeletedSocketIsRestored(primary);
+  });
+
+  await step("does not prevent a later restart", () => runCtl(cluster, "restart --in-place --yes"));
+});
+
+/** Terminates all other sessions for 15 s, which is longer than the default `failover_timeout` of 10 s. */
+const KEEP_TERMINATING_SESSIONS = `do $$ begin
+  while clock_timestamp() < now() + interval '15 s' loop
+    perform pg_stat_clear_snapshot();
+    perform pg_terminate_backend(pid) from pg_stat_activity
+      where backend_type = 'client backend' and pid <> pg_backend_pid();
+  end loop;
+end $$`;
+
+Deno.test("repeatedly terminating the agent's sessions causes no failover (R9)", () =>
   withPgCluster({}, async (cluster) => {
     const before = await cluster.settled();
 
-    await valueOn(
-      before.primary,
-      `do $$ begin
-      while clock_timestamp() < now() + interval '15 s' loop
-        perform pg_stat_clear_snapshot();
-        perform pg_terminate_backend(pid) from pg_stat_activity
-          where backend_type = 'client backend' and pid <> pg_backend_pid();
-      end loop;
-    end $$`,
-    );
+    await before.primary.queryLocally(KEEP_TERMINATING_SESSIONS, LONG_STATEMENT_MS);
 
     assertEquals(await cluster.settled(), before);
   }));
 
-testUnderLoad("R40: a primary whose walsenders hang is replaced", {}, async ({ cluster, before }) => {
-  const { rows } = await before.primary.query("select pid from pg_stat_replication");
-  for (const [pid] of rows) sendSignal(Number(pid), "SIGSTOP");
+testUnderLoad("a primary whose walsenders hang is replaced (R40)", {}, async ({ cluster, before }) => {
+  const { rows: walsenders } = await before.primary.query("select pid from pg_stat_replication");
+
+  for (const [pid] of walsenders) sendSignal(Number(pid), "SIGSTOP");
 
   await untilFailover(cluster, before.epoch);
-  assertEquals((await cluster.history())[0]?.reason, "unreachable");
+  assertEquals(await reasonOfLastFailover(cluster), "unreachable");
 });
 
-testWithMounts("R9: a primary whose tablespace hangs is replaced", async () => {
-  await using disk = await mountExt4();
-  await withPgCluster({}, (cluster) =>
-    underLoad(cluster, async (scenario) => {
-      // The servers share a machine, so only the primary gets the link.
-      const link = join(scenario.before.primary.dataDir, "pg_tblspc/99999");
-      await Deno.symlink(disk.path, link);
-      await assertFailoverWhileFrozen(scenario, disk.path);
-      await Deno.remove(link);
-    }, "light"));
-});
-
-/** Sets the postmaster's soft limit on processes. With "1" it cannot fork, and "4000" lifts the restriction. */
-function limitProcesses(node: PgNode, soft: string): Promise<string> {
-  const { uid } = Deno.statSync(node.dataDir);
-  const limit = ["prlimit", `--pid=${present(node.postmaster(), "a postmaster")}`, `--nproc=${soft}:`];
-  return Deno.uid() === 0
-    ? runTool(["setpriv", `--reuid=${uid}`, `--regid=${Deno.statSync(node.dataDir).gid}`, "--clear-groups", ...limit])
-    : runTool(["env", ...limit]);
+/**
+ * Makes new walsenders read zeros in place of the current segment, while the server keeps writing to the file that it
+ * has open. Returns a function that puts the real segment back.
+ */
+async function blankCurrentSegment(primary: PgNode): Promise<() => Promise<void>> {
+  const { rows } = await primary.query("select pg_walfile_name(pg_current_wal_lsn())");
+  const segment = join(primary.dataDir, "pg_wal", present(rows[0]?.[0], "a segment"));
+  const aside = join(primary.dataDir, "pg_wal", "aside");
+  const { size } = await Deno.stat(segment);
+  await Deno.rename(segment, aside);
+  await runTool(["truncate", "-s", String(size), segment]);
+  await chownToNodeUser(segment);
+  return () => Deno.rename(aside, segment);
 }
 
-testUnderLoad(
-  "R9: a postmaster that cannot fork is reported on a standby, and replaced on the primary",
-  {},
-  async ({ cluster, ledger, before }) => {
-    const [standby] = await bothStandbys(cluster);
+async function terminateStreamTo({ id }: PgNode, primary: PgNode): Promise<void> {
+  await primary.query(
+    `select pg_terminate_backend(pid) from pg_stat_replication where application_name like 'pgraft\\_${id}\\_%'`,
+  );
+}
 
-    await limitProcesses(standby, "1");
-    await untilStatusMessage(cluster, standby, /could not fork/);
-    await limitProcesses(standby, "4000");
+/** Waits until a standby has logged invalid WAL since its stream was terminated. */
+async function untilInvalidWalLogged(standby: PgNode): Promise<void> {
+  await until(() => {
+    const logSinceDisconnect = standby.serverLog().split("terminating").at(-1) ?? "";
+    assertMatch(logSinceDisconnect, /invalid (record length|magic number)/);
+  }, { what: "the standby has invalid WAL" });
+}
 
-    const sinceMs = performance.now();
-    await limitProcesses(before.primary, "1");
-    await cluster.untilWritable(before.epoch);
-    await reportDowntime(ledger, sinceMs, "a primary that can't fork");
-    assertMatch(JSON.stringify(await cluster.history()), /could not fork/);
-  },
-);
+testUnderLoad("a standby resumes streaming after it has received invalid WAL (R41)", {}, async (scenario) => {
+  const { cluster, ledger, before: { primary, epoch } } = scenario;
+  const [standby] = await bothStandbys(cluster);
+  const someRows = 10;
+  // The standby falls behind, and will ask a new walsender for what it has missed.
+  standby.freezePostgres();
+  await ledger.untilAcknowledged(someRows);
+  await terminateStreamTo(standby, primary);
+  await ledger.untilAcknowledged(someRows);
+  const restoreSegment = await blankCurrentSegment(primary);
+  standby.thaw();
+  await untilInvalidWalLogged(standby);
 
-testUnderLoad(
-  "R41: a standby resumes streaming after it has received invalid WAL",
-  {},
-  async ({ cluster, ledger, before }) => {
-    const { primary, epoch } = before;
-    const [standby] = await bothStandbys(cluster);
+  await restoreSegment();
 
-    standby.freezePostgres();
-    await ledger.untilAcknowledged(10);
-    await primary.query(
-      `select pg_terminate_backend(pid) from pg_stat_replication where application_name like 'pgraft\\_${standby.id}\\_%'`,
-    );
-    await ledger.untilAcknowledged(10);
-
-    // The walsenders read zeros from a new file, while the server keeps writing to the one that it has open.
-    const name = (await primary.query("select pg_walfile_name(pg_current_wal_lsn())")).rows[0]?.[0] ?? "";
-    const wal = join(primary.dataDir, "pg_wal");
-    assert((await listNames(wal)).includes(name));
-    const { size } = await Deno.stat(join(wal, name));
-    await Deno.rename(join(wal, name), join(wal, "aside"));
-    await runTool(["truncate", "-s", String(size), join(wal, name)]);
-    await chownToNodeUser(join(wal, name));
-
-    standby.thaw();
-    const logSinceDisconnect = (): string => standby.serverLog().split("terminating").at(-1) ?? "";
-    await until(() => /invalid (record length|magic number)/.test(logSinceDisconnect()) || null, {
-      what: "the standby has invalid WAL",
-    });
-
-    await Deno.rename(join(wal, "aside"), join(wal, name));
-    await ledger.untilAcknowledged(10);
-    assertEquals((await cluster.settled()).epoch, epoch);
-  },
-);
+  await ledger.untilAcknowledged(someRows);
+  const after = await cluster.settled();
+  assertEquals(after.epoch, epoch);
+});

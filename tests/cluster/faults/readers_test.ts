@@ -1,35 +1,53 @@
 /**
- * Tests queries on standbys that block WAL replay through a recovery conflict.
+ * Tests readers: queries on standbys that block WAL replay through a recovery conflict (R40 in
+ * docs/internals/rules.md). A standby whose replay is blocked cannot reconnect after its stream breaks.
+ *
+ * Each cluster has three nodes. An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary of a
+ * later one, and `settled()` until all standbys stream. A test under load has clients insert rows throughout
+ * (`ledger`), and fails if an acknowledged row is lost. `before` is the primary and the epoch at its start.
+ * `reportDowntime()` waits for writes to resume, and prints the delay. The steps of a test share its cluster, and run
+ * in order until one fails.
  *
  * @module
  */
 import { assertEquals, assertNotMatch } from "@std/assert";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  bothStandbys,
-  reportDowntime,
-  testUnderLoad,
-  untilStatusMessage,
-  valueOn,
-} from "../../kits/postgres/fault_test_kit.ts";
+import { bothStandbys, reportDowntime, untilStatusMessage, valueOn } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import type { PgNode } from "../../kits/postgres/mod.ts";
+import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
+import { testSteps, testStepsUnderLoad } from "../ordered_steps.ts";
 
+/** PostgreSQL itself never cancels a reader. */
 const UNLIMITED_STANDBY_DELAY = { parameters: { max_standby_streaming_delay: "-1", max_standby_archive_delay: "-1" } };
 
-/** The statement that a reader runs on the standby, followed by those on the primary that conflict with it. */
-const CONFLICTS = {
-  lock: ["begin; select from report", "begin; lock table report; insert into report values (0); commit"],
-  snapshot: ["begin isolation level repeatable read; select 1", "delete from report", "vacuum (truncate false) report"],
+interface Conflict {
+  readonly name: string;
+  /** What the reader runs on the standby. */
+  readonly read: string;
+  /** The statements on the primary whose replay must wait for the reader. */
+  readonly writes: readonly string[];
+}
+
+const LOCK_CONFLICT: Conflict = {
+  name: "a lock",
+  read: "begin; select from report",
+  writes: ["begin; lock table report; insert into report values (0); commit"],
 };
 
-/** Opens a session on each standby that blocks its replay. */
+const SNAPSHOT_CONFLICT: Conflict = {
+  name: "a snapshot",
+  read: "begin isolation level repeatable read; select 1",
+  writes: ["delete from report", "vacuum (truncate false) report"],
+};
+
+/** Opens a reader on each standby, and waits until it blocks replay. Disposal closes the readers. */
 async function blockReplay(
   primary: PgNode,
   standbys: readonly PgNode[],
-  [read = "", ...writes]: readonly string[],
+  { read, writes }: Conflict,
 ): Promise<DisposableStack> {
   await primary.query("drop table if exists report; create table report as select generate_series(1, 1000) as n");
   const sessions = new DisposableStack();
@@ -50,67 +68,93 @@ async function blockReplay(
   return sessions;
 }
 
-testUnderLoad(
-  "R40: a query that blocks a standby's replay does not delay a failover",
-  UNLIMITED_STANDBY_DELAY,
-  async ({ cluster, ledger }) => {
-    for (const [kind, conflict] of Object.entries(CONFLICTS)) {
-      for (const blockedCount of [1, 2]) {
-        const { primary, epoch } = await cluster.settled();
-        const standbys = await bothStandbys(cluster);
-        using _readers = await blockReplay(primary, standbys.slice(-blockedCount), conflict);
+async function failOverWithBlockedStandbys(
+  { cluster, ledger }: FaultUnderLoad,
+  conflict: Conflict,
+  blocked: "one standby" | "both standbys",
+): Promise<void> {
+  const { primary, epoch } = await cluster.settled();
+  const [first, second] = await bothStandbys(cluster);
+  using _readers = await blockReplay(primary, blocked === "one standby" ? [second] : [first, second], conflict);
 
-        const sinceMs = await primary.kill();
-        assertEquals((await cluster.untilWritable(epoch)).epoch, epoch + 1);
-        await reportDowntime(ledger, sinceMs, `failover, ${blockedCount} blocked by a ${kind}`);
-        primary.restart();
-      }
+  const killedAtMs = await primary.kill();
+
+  const after = await cluster.untilWritable(epoch);
+  assertEquals(after.epoch, epoch + 1);
+  await reportDowntime(ledger, killedAtMs, `failover, ${blocked} blocked by ${conflict.name}`);
+  primary.restart();
+}
+
+testStepsUnderLoad("a failover succeeds at the first attempt", UNLIMITED_STANDBY_DELAY, async (scenario, step) => {
+  for (const conflict of [LOCK_CONFLICT, SNAPSHOT_CONFLICT]) {
+    for (const blocked of ["one standby", "both standbys"] as const) {
+      await step(
+        `while ${conflict.name} blocks ${blocked}`,
+        () => failOverWithBlockedStandbys(scenario, conflict, blocked),
+      );
     }
-  },
-);
+  }
+});
 
-testUnderLoad(
-  "R40: blocking readers are terminated only when commits wait for their standby, and idle sessions never",
-  UNLIMITED_STANDBY_DELAY,
-  async ({ cluster, ledger, before }) => {
-    const standbys = await bothStandbys(cluster);
-    const [first] = standbys;
-    using idle = await first.connect();
-    using _readers = await blockReplay(before.primary, standbys, CONFLICTS.lock);
-    const countReaders = "select count(*) from pg_stat_activity where state = 'idle in transaction'";
+function countReaders(standby: PgNode): Promise<string> {
+  return valueOn(standby, "select count(*) from pg_stat_activity where state = 'idle in transaction'");
+}
 
-    // One stream breaks. The other standby still acknowledges commits, so the readers may stay.
-    await before.primary.query(
+testStepsUnderLoad("with a blocking reader on each standby", UNLIMITED_STANDBY_DELAY, async (scenario, step) => {
+  const { cluster, ledger, before: { primary, epoch } } = scenario;
+  const [first, second] = await bothStandbys(cluster);
+  using idleSession = await first.connect();
+  using _readers = await blockReplay(primary, [first, second], LOCK_CONFLICT);
+
+  await step("the readers stay when one stream breaks, because the other standby confirms commits", async () => {
+    await primary.query(
       `select pg_terminate_backend(pid) from pg_stat_replication where usename = '${roleName(first.id)}'`,
     );
+
     await untilStatusMessage(cluster, first, /Queries on this standby are blocking WAL replay/);
     await ledger.untilAcknowledged(20);
-    for (const standby of standbys) {
-      assertEquals(await valueOn(standby, countReaders), "1");
-    }
+    assertEquals(await countReaders(first), "1");
+    assertEquals(await countReaders(second), "1");
+  });
 
-    // Both streams break, so commits wait until a reader is terminated.
-    const sinceMs = performance.now();
-    await before.primary.query("select pg_terminate_backend(pid) from pg_stat_replication");
-    await reportDowntime(ledger, sinceMs, "both streams broken, both replays blocked");
+  await step("commits resume when both streams break, which takes terminating a reader", async () => {
+    const brokenAtMs = performance.now();
+    await primary.query("select pg_terminate_backend(pid) from pg_stat_replication");
 
-    await idle.query("select 1");
-    assertEquals((await cluster.untilWritable()).epoch, before.epoch);
-  },
-);
+    await reportDowntime(ledger, brokenAtMs, "both streams broken, both replays blocked");
+  });
 
-Deno.test("users may set hot_standby_feedback and the WAL timeouts, which have PostgreSQL's defaults", () =>
-  withPgCluster({}, async (cluster) => {
-    const [standby] = await bothStandbys(cluster);
-    const settings =
-      "select current_setting('hot_standby_feedback') || current_setting('wal_receiver_timeout') || current_setting('wal_sender_timeout')";
-    assertEquals(await valueOn(standby, settings), "off1min1min");
+  await step("an idle session is not terminated", () => idleSession.query("select 1"));
 
+  await step("there is no failover", async () => assertEquals((await cluster.untilWritable()).epoch, epoch));
+});
+
+async function readReplicationSettings(node: PgNode): Promise<Record<string, string>> {
+  return {
+    feedback: await valueOn(node, "show hot_standby_feedback"),
+    receiverTimeout: await valueOn(node, "show wal_receiver_timeout"),
+    senderTimeout: await valueOn(node, "show wal_sender_timeout"),
+  };
+}
+
+testSteps("hot_standby_feedback and the WAL timeouts", {}, async (cluster, step) => {
+  const [standby] = await bothStandbys(cluster);
+
+  await step("have PostgreSQL's defaults", async () => {
+    const settings = await readReplicationSettings(standby);
+
+    assertEquals(settings, { feedback: "off", receiverTimeout: "1min", senderTimeout: "1min" });
+  });
+
+  await step("can be set by users, without pgraft overriding them", async () => {
     await runCtl(cluster, "config set hot_standby_feedback=true wal_receiver_timeout=2min wal_sender_timeout=3min");
-    await until(async () => await valueOn(standby, settings) === "on2min3min" || null, {
-      what: "the settings are applied",
-    });
 
+    await until(async () => {
+      const settings = await readReplicationSettings(standby);
+      assertEquals(settings, { feedback: "on", receiverTimeout: "2min", senderTimeout: "3min" });
+    }, { what: "the settings are applied" });
     await cluster.settled();
-    assertNotMatch(cluster.cluster.output(), SETTINGS.overridden);
-  }));
+    const agentLogs = cluster.cluster.output();
+    assertNotMatch(agentLogs, SETTINGS.overridden);
+  });
+});

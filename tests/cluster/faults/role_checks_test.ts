@@ -1,16 +1,20 @@
 /**
  * Tests the HTTP health checks and metrics of a standby that appears in pg_stat_replication but is of no use to
- * clients.
+ * clients. Load balancers poll these endpoints, which return 200 or 503. `/replica`, `/readiness` and `/cluster`
+ * imitate Patroni's.
+ *
+ * The steps share one three-node cluster and run in order. Each node's pgraft process, its agent, serves the endpoints.
  *
  * @module
  */
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertNotEquals, assertRejects } from "@std/assert";
 import { sendSignal } from "../../../base/mod.ts";
 import { STATES } from "../../kits/matrix/states.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, freezeProcessByTitle, untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
+import { testSteps } from "../ordered_steps.ts";
 
 const STALLED = /is stalled/;
 
@@ -36,69 +40,110 @@ async function whileReceiverIsFrozen(standby: PgNode, check: () => Promise<void>
   await untilStatus(standby, "/replica", 200);
 }
 
-Deno.test("health checks fail on a standby that is connected but not working", (t) =>
-  withPgCluster({}, async (cluster) => {
-    const { primary } = await cluster.settled();
-    const [standby, other] = await bothStandbys(cluster);
+/** Returns the value of a metric that has no labels, or undefined if the node omits it. */
+async function readMetric(node: PgNode, name: string): Promise<string | undefined> {
+  const { text } = await httpGet(node, "/metrics");
+  return new RegExp(`^${name} (.*)`, "m").exec(text)?.[1];
+}
 
-    await t.step("when its WAL receiver is stalled", () =>
-      whileReceiverIsFrozen(standby, async () => {
-        await untilStatusMessage(cluster, standby, STALLED);
+/**
+ * Has a standby make a restartpoint amid an open transaction with overflowed subtransactions. After a restart, it then
+ * accepts no connections until the returned session ends.
+ */
+async function blockHotStandby(primary: PgNode, standby: PgNode): Promise<Disposable> {
+  await primary.query("create table scratch (n int)");
+  const session = await primary.connect();
+  for (const statement of STATES.subtransactions.enter) await session.query(statement);
+  await primary.query("checkpoint");
+  const lsn = (await primary.query("select pg_current_wal_flush_lsn()")).rows[0]?.[0];
+  await until(async () => {
+    const { rows } = await standby.query(`select where pg_last_wal_replay_lsn() >= '${lsn}'`);
+    return rows.length > 0 || null;
+  }, { what: "the standby has replayed the checkpoint" });
+  await standby.queryLocally("checkpoint");
+  return session;
+}
 
-        assertEquals((await httpGet(primary, `/v1/restart?node=${other.id}`)).status, 409);
-        await untilStatus(standby, "/replica", 503);
-        assertEquals((await httpGet(standby, "/readiness")).status, 503);
-        assertEquals(/^pgraft_postgresql_streaming (\d)/m.exec((await httpGet(standby, "/metrics")).text)?.[1], "0");
+/** Makes one standby stream from another. */
+async function cascade(cluster: PgCluster, primary: PgNode, { from, to }: { from: PgNode; to: PgNode }): Promise<void> {
+  await primary.agent.client.request("PUT", `/v1/nodes/${to.id}/tags`, { cascade_from: from.id });
+  await until(async () => (await cluster.view()).members.some(({ upstream_id }) => upstream_id === from.id) || null, {
+    what: "one standby streams from the other",
+  });
+}
 
-        const { members } = JSON.parse((await httpGet(standby, "/cluster")).text);
-        const { role, state } = members[standby.id - 1];
-        assertEquals([role, state], ["replica", "running"]);
-      }));
+testSteps("a standby that is connected but not working", {}, async (cluster, step) => {
+  const { primary } = await cluster.settled();
+  const [standby, other] = await bothStandbys(cluster);
 
-    await t.step("when it does not accept connections after a restart", async () => {
-      // An open transaction with overflowed subtransactions keeps a restarted standby from reaching a usable snapshot.
-      await primary.query("create table scratch (n int)");
-      using batch = await primary.connect();
-      for (const statement of STATES.subtransactions.enter) await batch.query(statement);
-      await primary.query("checkpoint");
-      const lsn = (await primary.query("select pg_current_wal_flush_lsn()")).rows[0]?.[0];
-      const isReplayed = async (): Promise<true | null> =>
-        (await standby.query(`select where pg_last_wal_replay_lsn() >= '${lsn}'`)).rows.length > 0 || null;
-      await until(isReplayed, { what: "the standby has replayed the checkpoint" });
-      await standby.queryLocally("checkpoint");
+  await whileReceiverIsFrozen(standby, async () => {
+    await step("reports a stalled WAL receiver", () => untilStatusMessage(cluster, standby, STALLED));
 
-      await standby.kill();
-      standby.restart();
+    await step("makes a restart of the other standby unsafe while stalled", async () => {
+      const { status } = await httpGet(primary, `/v1/restart?node=${other.id}`);
 
-      await untilStatusMessage(cluster, standby, /PostgreSQL is not accepting connections/);
-      await assertRejects(() => standby.query("select"));
-      assertEquals((await httpGet(standby, "/replica")).status, 503);
-      assertEquals(JSON.parse((await httpGet(standby, `/api/v1/nodes/${standby.id}`)).text).data.is_healthy, false);
+      assertEquals(status, 409);
     });
 
-    await t.step("when it is a cascading standby whose WAL receiver is stalled", async () => {
-      await primary.query("checkpoint");
-      await untilStatus(standby, "/readyz", 200);
+    await step("fails /replica while stalled", () => untilStatus(standby, "/replica", 503));
 
-      await primary.agent.client.request("PUT", `/v1/nodes/${other.id}/tags`, { cascade_from: standby.id });
-      const cascades = async (): Promise<true | null> =>
-        (await cluster.view()).members.some(({ upstream_id }) => upstream_id === standby.id) || null;
-      await until(cascades, { what: "one standby streams from the other" });
+    await step("fails /readiness while stalled", async () => {
+      const { status } = await httpGet(standby, "/readiness");
 
-      await whileReceiverIsFrozen(other, async () => {
-        await untilStatusMessage(cluster, other, STALLED);
-        await untilStatus(other, "/replica", 503);
-      });
+      assertEquals(status, 503);
     });
 
-    await t.step("the lag metric is omitted while the primary is unreachable", async () => {
-      const hasLag = async (): Promise<boolean> =>
-        /^pgraft_postgresql_lag_bytes /m.test((await httpGet(standby, "/metrics")).text);
-      await runCtl(cluster, "failover pause");
-      assertEquals(await hasLag(), true);
-
-      primary.agent.freeze();
-      await until(async () => !await hasLag() || null, { what: "the metric is absent" });
-      primary.agent.thaw();
+    await step("is not streaming in its metrics while stalled", async () => {
+      assertEquals(await readMetric(standby, "pgraft_postgresql_streaming"), "0");
     });
-  }));
+
+    await step("is running rather than streaming in /cluster while stalled", async () => {
+      const { text } = await httpGet(standby, "/cluster");
+
+      // The members are listed by ID, from 1.
+      const member = JSON.parse(text).members[standby.id - 1];
+      assertEquals(member.role, "replica");
+      assertEquals(member.state, "running");
+    });
+  });
+
+  await step("is unhealthy while it does not accept connections after a restart", async () => {
+    using _blocker = await blockHotStandby(primary, standby);
+
+    await standby.kill();
+    standby.restart();
+
+    await untilStatusMessage(cluster, standby, /PostgreSQL is not accepting connections/);
+    await assertRejects(() => standby.query("select"));
+    const replicaCheck = await httpGet(standby, "/replica");
+    assertEquals(replicaCheck.status, 503);
+    const nodeInfo = await httpGet(standby, `/api/v1/nodes/${standby.id}`);
+    assertEquals(JSON.parse(nodeInfo.text).data.is_healthy, false);
+  });
+
+  await step("is ready again after a checkpoint without that transaction", async () => {
+    await primary.query("checkpoint");
+
+    await untilStatus(standby, "/readyz", 200);
+  });
+
+  await step("fails /replica when it is a cascading standby with a stalled WAL receiver", async () => {
+    await cascade(cluster, primary, { from: standby, to: other });
+
+    await whileReceiverIsFrozen(other, async () => {
+      await untilStatusMessage(cluster, other, STALLED);
+      await untilStatus(other, "/replica", 503);
+    });
+  });
+
+  await step("omits its lag metric while the primary's agent is unreachable", async () => {
+    const readLag = (): Promise<string | undefined> => readMetric(standby, "pgraft_postgresql_lag_bytes");
+    await runCtl(cluster, "failover pause");
+    assertNotEquals(await readLag(), undefined);
+
+    primary.agent.freeze();
+
+    await until(async () => assertEquals(await readLag(), undefined), { what: "the metric is absent" });
+    primary.agent.thaw();
+  });
+});

@@ -1,5 +1,6 @@
 /**
- * Runs the runbooks' diagnosis and verification blocks during a fault test.
+ * Runs the runbooks' commands during a fault test, which shows that the documentation is right. A block is the shell
+ * script of one code block in docs/runbooks, as `docBlock()` returns it.
  *
  * @module
  */
@@ -8,13 +9,11 @@ import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 
-const writableOnMessage = (nodeId: number): RegExp => new RegExp(`Writable on node${nodeId}`);
-
 /** Repeats a read-only block until its output matches, because one node's view can lag behind another's. */
 export async function untilBlockShows(node: PgNode, block: string, expected: RegExp): Promise<void> {
   await until(async () => {
-    assertMatch(await runShellOnNode(node.agent, block), expected);
-    return true;
+    const output = await runShellOnNode(node.agent, block);
+    assertMatch(output, expected);
   }, { what: `the runbook's diagnosis shows ${expected}` });
 }
 
@@ -23,8 +22,9 @@ export async function untilBlockShowsRecovery(cluster: PgCluster, block: string)
   const { primary } = await cluster.settled();
   await until(async () => {
     const output = await runShellOnNode(primary.agent, block);
-    assertMatch(output, writableOnMessage(primary.id));
-    assertEquals([...output.matchAll(/ {2}streaming\b/g)].length, cluster.nodes.length - 1, output);
-    return true;
+    assertMatch(output, new RegExp(`Writable on node${primary.id}`));
+    // Two spaces separate the columns in the table of nodes.
+    const streamingRows = output.match(/ {2}streaming\b/g) ?? [];
+    assertEquals(streamingRows.length, cluster.nodes.length - 1, output);
   }, { what: "the runbook's verification shows a recovered cluster" });
 }

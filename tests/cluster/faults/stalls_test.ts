@@ -1,5 +1,16 @@
 /**
- * Tests processes that hang, by freezing them with SIGSTOP.
+ * Tests processes that hang, by freezing them with SIGSTOP. A primary may hang for `failover_timeout`, 10 s by default,
+ * before it is replaced.
+ *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. A witness is an extra
+ * node that only votes in Raft. An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary of a
+ * later one, and `settled()` until all standbys stream. A test under load has clients insert rows throughout
+ * (`ledger`), and fails if an acknowledged row is lost. `before` is the primary and the epoch at its start.
+ * `reportDowntime()` waits for writes to resume, and prints the delay. `runCtl()` runs `pgraft ctl` and expects
+ * success, while `tryCtl()` returns any outcome. `untilFinding()` waits until the cluster explains its state with a
+ * given code. The steps of a test share its cluster, and run in order until one fails. Numbers such as R9 refer to
+ * docs/internals/rules.md.
  *
  * @module
  */
@@ -17,152 +28,198 @@ import {
   valueOn,
 } from "../../kits/postgres/fault_test_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, type PrimaryEpoch, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readersOf, routedTo } from "../../kits/postgres/router_kit.ts";
+import { testSteps, testStepsUnderLoad } from "../ordered_steps.ts";
 
 const CONNECTIONS_HANG = /not responded to new connections/;
 
-/** Lets a freeze or an outage last for `ms`. */
-function stall(ms: number): Promise<void> {
+const SHORT_TIMEOUT_FLAGS = { "cluster-failover-timeout": "1s" };
+const WITHIN_DEFAULT_TIMEOUT_MS = 5000;
+const BEYOND_DEFAULT_TIMEOUT_MS = 12_000;
+const BEYOND_SHORT_TIMEOUT_MS = 3000;
+
+function sleep(ms: number): Promise<void> {
   return pause(systemClock(), ms);
 }
 
 /** Kills a child of the postmaster, which crashes the server. */
-function killBackend(node: PgNode): Promise<void> {
-  return freezeProcessByTitle(node, /: walwriter/).then((pid) => sendSignal(pid, "SIGKILL"));
+async function crashServer(node: PgNode): Promise<void> {
+  const pid = await freezeProcessByTitle(node, /: walwriter/);
+  sendSignal(pid, "SIGKILL");
 }
 
-testUnderLoad(
-  "R39: sessions survive a stall of 5 s, and a longer stall causes a failover",
-  {},
-  async ({ cluster, ledger, before }) => {
-    using session = await before.primary.connect();
+/** Waits for a healthy cluster, and asserts that it still has the same primary in the same epoch. */
+async function assertNoFailover(cluster: PgCluster, before: PrimaryEpoch): Promise<void> {
+  assertEquals(await cluster.settled(), before);
+}
 
+testStepsUnderLoad("a frozen primary (R39)", {}, async ({ cluster, ledger, before }, step) => {
+  using session = await before.primary.connect();
+
+  await step("keeps its sessions if it resumes within the timeout", async () => {
     before.primary.freezePostgres();
-    await stall(5000);
+    await sleep(WITHIN_DEFAULT_TIMEOUT_MS);
     before.primary.thaw();
 
     await session.query("select 1");
-    assertEquals(await cluster.settled(), before);
+    await assertNoFailover(cluster, before);
+  });
 
-    const sinceMs = before.primary.freezePostgres();
+  await step("is replaced if it does not resume", async () => {
+    const frozenAtMs = before.primary.freezePostgres();
+
     await cluster.untilWritable(before.epoch);
-    await reportDowntime(ledger, sinceMs, "PostgreSQL frozen");
-    assertEquals((await cluster.history())[0]?.reason, "postmaster_hung");
+    await reportDowntime(ledger, frozenAtMs, "PostgreSQL frozen");
+    const [failover] = await cluster.history();
+    assertEquals(failover?.reason, "postmaster_hung");
+  });
+});
+
+testUnderLoad(
+  "the frozen primary of a single node is not stopped (R39)",
+  { size: 1, flags: SHORT_TIMEOUT_FLAGS },
+  async ({ cluster, before }) => {
+    using session = await before.primary.connect();
+
+    before.primary.freezePostgres();
+    await untilFinding(cluster, /^failover_deferred$/);
+    await sleep(BEYOND_SHORT_TIMEOUT_MS);
+    before.primary.thaw();
+
+    await session.query("select 1");
+    await assertNoFailover(cluster, before);
   },
 );
 
-const SHORT_TIMEOUT_FLAGS = { "cluster-failover-timeout": "1s" };
+testUnderLoad(
+  "a frozen primary is not stopped while failover is paused (R39)",
+  { flags: SHORT_TIMEOUT_FLAGS },
+  async ({ cluster, before }) => {
+    await runCtl(cluster, "failover pause");
+    using session = await before.primary.connect();
 
-for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as const) {
+    before.primary.freezePostgres();
+    await untilFinding(cluster, /^paused$/);
+    await sleep(BEYOND_SHORT_TIMEOUT_MS);
+    before.primary.thaw();
+
+    await session.query("select 1");
+    await assertNoFailover(cluster, before);
+  },
+);
+
+for (const size of [1, 3]) {
   testUnderLoad(
-    `R39: the slow primary of ${what} is not stopped`,
-    { size, flags: SHORT_TIMEOUT_FLAGS },
-    async ({ cluster, before }) => {
-      if (size > 1) await runCtl(cluster, "failover pause");
-      using session = await before.primary.connect();
-
-      before.primary.freezePostgres();
-      await untilFinding(cluster, size > 1 ? /^paused$/ : /^failover_deferred$/);
-      await stall(3000);
-
-      before.primary.thaw();
-      await session.query("select 1");
-      assertEquals(await cluster.settled(), before);
-    },
-  );
-
-  testUnderLoad(
-    `R33: the crashed primary of ${what} restarts in place`,
+    `the crashed primary of a ${size}-node cluster restarts in place while failover stays paused (R33)`,
     { size },
     async ({ cluster, ledger, before }) => {
       await runCtl(cluster, "failover pause");
 
-      const sinceMs = performance.now();
-      await killBackend(before.primary);
+      const crashedAtMs = performance.now();
+      await crashServer(before.primary);
 
-      assertEquals((await cluster.untilWritable(before.epoch)).primary, before.primary);
-      await reportDowntime(ledger, sinceMs, `crash in ${what}`);
-      assertEquals((await cluster.history())[0]?.kind, "restart");
+      const { primary } = await cluster.untilWritable(before.epoch);
+      assertEquals(primary, before.primary);
+      await reportDowntime(ledger, crashedAtMs, `crash in a paused ${size}-node cluster`);
+      const [change] = await cluster.history();
+      assertEquals(change?.kind, "restart");
       assert((await cluster.view()).paused);
     },
   );
 }
 
-testUnderLoad("R33: a primary that is shut down by hand during a pause stays down", {}, async ({ cluster, before }) => {
-  await runCtl(cluster, "failover pause");
-
-  sendSignal(present(before.primary.postmaster(), "its postmaster"), "SIGINT");
-  await before.primary.stopped();
-
-  await untilFinding(cluster, /^shut_down$/);
-  await stall(1500);
-  assertEquals(before.primary.postmaster(), null);
-
-  await runCtl(cluster, "failover resume");
-  await cluster.untilWritable(before.epoch);
-});
-
-Deno.test("R33: commands that a pause blocks are rejected with a hint to resume failover", () =>
-  withPgCluster({}, async (cluster) => {
-    const { primary, epoch } = await cluster.settled();
-    const [standby] = await bothStandbys(cluster);
+testStepsUnderLoad("a primary that is shut down by hand (R33)", {}, async ({ cluster, before }, step) => {
+  await step("stays down while failover is paused", async () => {
     await runCtl(cluster, "failover pause");
 
-    assertMatch((await tryCtl(cluster, `node reinit ${standby.id} --yes`)).err, /pgraft ctl failover resume/);
+    sendSignal(present(before.primary.postmaster(), "its postmaster"), "SIGINT");
+    await before.primary.stopped();
 
-    // Without pg_notify, the primary cannot restart in place.
+    await untilFinding(cluster, /^shut_down$/);
+    // An agent that wrongly restarts it would do so within this time.
+    await sleep(1500);
+    assertEquals(before.primary.postmaster(), null);
+  });
+
+  await step("is followed by a new epoch once failover resumes", async () => {
+    await runCtl(cluster, "failover resume");
+
+    await cluster.untilWritable(before.epoch);
+  });
+});
+
+testSteps("while failover is paused (R33)", {}, async (cluster, step) => {
+  const { primary, epoch } = await cluster.settled();
+  const [standby] = await bothStandbys(cluster);
+  await runCtl(cluster, "failover pause");
+
+  await step("reinit is rejected with a hint to resume", async () => {
+    const { err } = await tryCtl(cluster, `node reinit ${standby.id} --yes`);
+
+    assertMatch(err, /pgraft ctl failover resume/);
+  });
+
+  await step("a failover from a primary that cannot restart is rejected with a hint to resume", async () => {
+    // PostgreSQL does not start without this directory.
     await Deno.remove(`${primary.dataDir}/pg_notify`, { recursive: true });
     primary.killPostmaster();
     await untilFinding(cluster, /^restart$/);
     await untilStatusMessage(cluster, primary, /did not start/);
-    assertMatch((await tryCtl(cluster, "failover --yes")).err, /pgraft ctl failover resume/);
 
+    const { err } = await tryCtl(cluster, "failover --yes");
+
+    assertMatch(err, /pgraft ctl failover resume/);
+  });
+
+  await step("following the hint replaces that primary", async () => {
     await runCtl(cluster, "failover resume");
+
     await cluster.untilWritable(epoch);
-  }));
+  });
+});
 
-testUnderLoad(
-  "R8, R39: a single node's PostgreSQL outlives its agent",
-  { size: 1 },
-  async ({ cluster, ledger, before }) => {
-    using session = await before.primary.connect();
+testUnderLoad("a single node's PostgreSQL outlives its agent (R8, R39)", { size: 1 }, async (scenario) => {
+  const { cluster, ledger, before } = scenario;
+  using session = await before.primary.connect();
 
-    await before.primary.killAgent();
-    await stall(12_000);
-    await ledger.untilAcknowledged(3);
+  await before.primary.killAgent();
+  await sleep(BEYOND_DEFAULT_TIMEOUT_MS);
 
-    before.primary.restart();
-    assertEquals(await cluster.settled(), before);
-    await session.query("select 1");
-  },
-);
+  await ledger.untilAcknowledged(3);
+  before.primary.restart();
+  await assertNoFailover(cluster, before);
+  await session.query("select 1");
+});
 
-Deno.test("R7: an idle primary is not deposed while its agent restarts", () =>
+Deno.test("an idle primary is not replaced while its agent briefly hangs (R7)", () =>
   withPgCluster({}, async (cluster) => {
     const before = await cluster.settled();
-    await cluster.transferLeadership((await bothStandbys(cluster))[0].agent);
+    // The Raft leader decides on failovers, so it must keep running.
+    const [standby] = await bothStandbys(cluster);
+    await cluster.transferLeadership(standby.agent);
 
     before.primary.agent.freeze();
-    await stall(5000);
+    await sleep(WITHIN_DEFAULT_TIMEOUT_MS);
     before.primary.agent.thaw();
 
-    assertEquals(await cluster.settled(), before);
+    await assertNoFailover(cluster, before);
   }));
 
 testUnderLoad(
-  "R6: with two database nodes, the primary keeps committing when its standby freezes",
+  "the primary commits alone while its only standby is frozen (R6)",
   { size: 2, witness: true },
   async ({ cluster, ledger, before }) => {
     const standby = present((await cluster.standbys())[0], "a standby");
     await cluster.transferLeadership(before.primary.agent);
 
-    const sinceMs = standby.freeze();
-    await reportDowntime(ledger, sinceMs, "two database nodes, the standby frozen");
-    assert((await cluster.view()).sync?.degraded);
+    const frozenAtMs = standby.freeze();
 
+    await reportDowntime(ledger, frozenAtMs, "two database nodes, the standby frozen");
+    const { sync } = await cluster.view();
+    assert(sync?.degraded);
     standby.thaw();
-    assertEquals(await cluster.settled(), before);
+    await assertNoFailover(cluster, before);
   },
 );
 
@@ -174,7 +231,7 @@ function freezePostmaster(node: PgNode): number {
 }
 
 /** Waits until a node's agent has terminated a postmaster. Fails if the agent is reported unreachable meanwhile. */
-async function untilReplaced(cluster: PgCluster, node: PgNode, pid: number): Promise<void> {
+async function untilRestartedWhileReporting(cluster: PgCluster, node: PgNode, pid: number): Promise<void> {
   const statusMessages = new Set<string | null | undefined>();
   await until(async () => {
     statusMessages.add((await cluster.view()).members.find(({ id }) => id === node.id)?.status_message);
@@ -183,43 +240,64 @@ async function untilReplaced(cluster: PgCluster, node: PgNode, pid: number): Pro
   assert(!statusMessages.has(AGENT_UNREACHABLE_TEXT), "Its agent stopped reporting");
 }
 
-Deno.test("R9: a standby with a frozen postmaster receives no read connections, and is restarted", () =>
-  withPgCluster({}, async (cluster) => {
-    const before = await cluster.settled();
-    const [frozen, other] = await bothStandbys(cluster);
+testSteps("a standby with a frozen postmaster (R9)", {}, async (cluster, step) => {
+  const before = await cluster.settled();
+  const [frozen, other] = await bothStandbys(cluster);
+  const pid = freezePostmaster(frozen);
 
-    const pid = freezePostmaster(frozen);
-    await untilStatusMessage(cluster, frozen, CONNECTIONS_HANG);
+  await step("reports that connections hang", () => untilStatusMessage(cluster, frozen, CONNECTIONS_HANG));
 
+  await step("fails the load balancer's check", async () => {
     const response = await frozen.agent.client.fetchUnauthenticated("/replica");
     await response.body?.cancel();
+
     assertEquals(response.status, 503);
-    assertMatch((await tryCtl(cluster, "health")).out, CONNECTIONS_HANG);
+  });
+
+  await step("is named by health", async () => {
+    const { out } = await tryCtl(cluster, "health");
+
+    assertMatch(out, CONNECTIONS_HANG);
+  });
+
+  await step("receives no connections from the read-only port of its own router", async () => {
     // Two connections, because the router would alternate between the standbys.
-    for (const _ of [1, 2]) assertEquals((await routedTo(readersOf(frozen))).port, other.port);
+    const first = await routedTo(readersOf(frozen));
+    const second = await routedTo(readersOf(frozen));
 
-    await untilReplaced(cluster, frozen, pid);
-    assertEquals(await cluster.settled(), before);
-  }));
+    assertEquals(first.port, other.port);
+    assertEquals(second.port, other.port);
+  });
 
-Deno.test("R9, R37: a standby with a frozen postmaster reports during a switchover, and is restarted", () =>
+  await step("is restarted, without a failover", async () => {
+    await untilRestartedWhileReporting(cluster, frozen, pid);
+
+    await assertNoFailover(cluster, before);
+  });
+});
+
+Deno.test("an agent whose postmaster is frozen keeps reporting during a switchover (R9, R37)", () =>
   withPgCluster({}, async (cluster) => {
     await cluster.settled();
     const [frozen, other] = await bothStandbys(cluster);
-
     const pid = freezePostmaster(frozen);
-    await Promise.all([runCtl(cluster, `switchover ${other.id} --yes`), untilReplaced(cluster, frozen, pid)]);
 
-    assertEquals((await cluster.settled()).primary, other);
+    await Promise.all([
+      runCtl(cluster, `switchover ${other.id} --yes`),
+      untilRestartedWhileReporting(cluster, frozen, pid),
+    ]);
+
+    const { primary } = await cluster.settled();
+    assertEquals(primary, other);
   }));
 
-Deno.test("R37: an agent reports while its reload waits for a frozen postmaster", () =>
+Deno.test("an agent whose postmaster is frozen keeps reporting during a reload (R37)", () =>
   withPgCluster({ flags: SHORT_TIMEOUT_FLAGS }, async (cluster) => {
     await cluster.settled();
     const [frozen] = await bothStandbys(cluster);
-
     const pid = freezePostmaster(frozen);
-    await Promise.all([tryCtl(cluster, "config set work_mem=5MB"), untilReplaced(cluster, frozen, pid)]);
+
+    await Promise.all([tryCtl(cluster, "config set work_mem=5MB"), untilRestartedWhileReporting(cluster, frozen, pid)]);
 
     await cluster.settled();
     assertEquals(await valueOn(frozen, "show work_mem"), "5MB");

@@ -1,110 +1,143 @@
 /**
  * Tests promotions under adverse conditions.
  *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. An epoch is the term of
+ * one primary: `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream.
+ * Each attempt at a failover uses up one epoch. Every test has clients insert rows throughout, and fails if an
+ * acknowledged row is lost. `before` is the primary and the epoch at its start. The steps of a test share its cluster,
+ * and run in order until one fails. Numbers such as R9 refer to docs/internals/rules.md.
+ *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/fault_test_kit.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { runTool } from "../../kits/programs.ts";
+import { testStepsUnderLoad } from "../ordered_steps.ts";
 
-testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
-  size: 1,
-  parameters: { archive_mode: "on", archive_command: "true" },
-}, async ({ cluster, before: { primary, epoch } }) => {
-  // A promotion creates this file right after the history of its timeline. A pipe blocks that until it is read.
-  // The timelines of consecutive epochs are 4 apart.
-  const timeline = present((await cluster.view()).primary, "a primary").timeline + 4;
-  const pipe = join(primary.dataDir, "pg_wal/archive_status", `${historyFileName(timeline)}.ready`);
-  await runTool(["mkfifo", "-m", "666", pipe]);
+/** The timelines of consecutive epochs are this far apart. */
+const TIMELINES_PER_EPOCH = 4;
+/** Makes a promotion create a ".ready" file for the archiver, right after its timeline history file. */
+const ARCHIVING = { archive_mode: "on", archive_command: "true" };
 
-  primary.killPostmaster();
-  await untilLogged(primary, /was not promoted within/);
+/** Puts a FIFO in place of that file, which blocks a node's next promotion. Returns a function that releases it. */
+async function blockNextPromotion(cluster: PgCluster, { dataDir }: PgNode): Promise<() => Promise<unknown>> {
+  const { timeline } = present((await cluster.view()).primary, "a primary");
+  const fifo = join(dataDir, "pg_wal/archive_status", `${historyFileName(timeline + TIMELINES_PER_EPOCH)}.ready`);
+  await runTool(["mkfifo", "-m", "666", fifo]);
+  return () => Deno.readFile(fifo);
+}
 
-  await Deno.readFile(pipe);
-  assertEquals((await cluster.untilWritable(epoch)).epoch, epoch + 1);
+testUnderLoad(
+  "a promotion that outlasts its timeout is not aborted (R19)",
+  { size: 1, parameters: ARCHIVING },
+  async ({ cluster, before: { primary, epoch } }) => {
+    const releasePromotion = await blockNextPromotion(cluster, primary);
+    // A single node recovers from a crash by promoting itself.
+    primary.killPostmaster();
+    await untilLogged(primary, /was not promoted within/);
+
+    await releasePromotion();
+
+    const after = await cluster.untilWritable(epoch);
+    assertEquals(after.epoch, epoch + 1);
+  },
+);
+
+const UNUSUAL_OUTPUT_FORMATS = [
+  "datestyle = 'German'",
+  "intervalstyle = 'iso_8601'",
+  "timezone = 'Asia/Kathmandu'",
+  "bytea_output = 'escape'",
+  "extra_float_digits = -15",
+  "client_encoding = 'LATIN1'",
+];
+
+testUnderLoad("a failover succeeds whatever output formats are set for the superuser", {}, async (scenario) => {
+  const { cluster, before: { primary, epoch } } = scenario;
+  for (const setting of UNUSUAL_OUTPUT_FORMATS) await primary.query(`alter role postgres set ${setting}`);
+  // The settings take effect in the agents' new sessions.
+  for (const standby of await bothStandbys(cluster)) {
+    await standby.killAgent();
+    standby.restart();
+  }
+  await cluster.settled();
+
+  await primary.kill();
+
+  const after = await cluster.untilWritable(epoch);
+  assertEquals(after.epoch, epoch + 1);
+  primary.restart();
 });
 
-testUnderLoad(
-  "a failover succeeds whatever output formats are set for the superuser",
-  {},
-  async ({ cluster, before: { primary, epoch } }) => {
-    const settings = [
-      "datestyle = 'German'",
-      "intervalstyle = 'iso_8601'",
-      "timezone = 'Asia/Kathmandu'",
-      "bytea_output = 'escape'",
-      "extra_float_digits = -15",
-      "client_encoding = 'LATIN1'",
-    ];
-    for (const setting of settings) await primary.query(`alter role postgres set ${setting}`);
+async function connectUntilRejected(node: PgNode, sessions: DisposableStack): Promise<void> {
+  try {
+    while (true) sessions.use(await node.connect());
+  } catch {
+    // No connection slot is left.
+  }
+}
 
-    // The settings take effect in the agents' new sessions.
-    for (const standby of await bothStandbys(cluster)) {
-      await standby.killAgent();
-      standby.restart();
-    }
-    await cluster.settled();
+/** Takes every connection slot as a superuser, including the reserved ones and those that the agent had. */
+async function takeAllConnectionSlots(node: PgNode, sessions: DisposableStack): Promise<void> {
+  const session = sessions.use(await node.connect());
+  await connectUntilRejected(node, sessions);
+  // The agent connects over the Unix socket, for which client_port is -1.
+  await session.query("select pg_terminate_backend(pid) from pg_stat_activity where client_port = -1");
+  await connectUntilRejected(node, sessions);
+}
 
-    await primary.kill();
-    assertEquals((await cluster.untilWritable(epoch)).epoch, epoch + 1);
-    primary.restart();
-  },
-);
+testStepsUnderLoad("standbys with no free connection slot (R37)", {}, async ({ cluster, before }, step) => {
+  using sessions = new DisposableStack();
+  for (const standby of await bothStandbys(cluster)) await takeAllConnectionSlots(standby, sessions);
 
-testUnderLoad(
-  "R37: a standby with no free connection slot is promoted, and all nodes accept connections again",
-  {},
-  async ({ cluster, before: { primary, epoch } }) => {
-    const standbys = await bothStandbys(cluster);
-    using sessions = new DisposableStack();
-    for (const standby of standbys) {
-      // Superusers take the reserved connections too, and those of the agent.
-      const first = sessions.use(await standby.connect());
-      const connectUntilRejected = async (): Promise<void> => {
-        for (;;) sessions.use(await standby.connect());
-      };
-      await connectUntilRejected().catch(() => {});
-      // The agent connects over the Unix socket, for which client_port is -1.
-      await first.query("select pg_terminate_backend(pid) from pg_stat_activity where client_port = -1");
-      await connectUntilRejected().catch(() => {});
-    }
+  await step("can still replace a dead primary", async () => {
+    await before.primary.kill();
 
-    await primary.kill();
-    assert((await cluster.untilWritable(epoch)).primary !== primary);
+    const { primary } = await cluster.untilWritable(before.epoch);
+    assertNotEquals(primary.id, before.primary.id);
+  });
 
+  await step("accept connections again afterwards", async () => {
     sessions.dispose();
-    primary.restart();
+    before.primary.restart();
     await cluster.settled();
-    for (const standby of await cluster.standbys()) {
-      await standby.query("select");
-    }
-  },
-);
+
+    for (const standby of await cluster.standbys()) await standby.query("select");
+  });
+});
+
+async function untilChosenTwice(cluster: PgCluster, { id }: PgNode): Promise<void> {
+  await until(async () => {
+    const attempts = (await cluster.history()).filter(({ to }) => to === id);
+    return attempts.length >= 2 || null;
+  }, { what: "the only standby with all commits has won twice" });
+}
 
 testUnderLoad(
-  "R49: the old primary returns and takes over from a standby whose promotion keeps failing",
+  "a standby whose promotion keeps failing is passed over once the old primary returns (R49)",
   {},
-  async ({ cluster, before: { primary, epoch } }) => {
+  async ({ cluster, before: { primary: oldPrimary, epoch } }) => {
     const [broken, behind] = await bothStandbys(cluster);
     await behind.kill();
-    await primary.query("create table only_on_one_standby ()");
-
+    await oldPrimary.query("create table only_on_one_standby ()");
     // A promotion fails if it cannot write to pg_wal.
     const walDirectory = join(broken.dataDir, "pg_wal");
     await Deno.chmod(walDirectory, 0o500);
-    await primary.kill();
+    await oldPrimary.kill();
     behind.restart();
-    await until(async () => (await cluster.history()).filter(({ to }) => to === broken.id).length >= 2 || null, {
-      what: "the only standby with all commits has won twice",
-    });
+    await untilChosenTwice(cluster, broken);
 
-    primary.restart();
-    assert((await cluster.untilWritable(epoch)).primary !== broken);
+    oldPrimary.restart();
+
+    const { primary } = await cluster.untilWritable(epoch);
+    assertNotEquals(primary.id, broken.id);
     await Deno.chmod(walDirectory, 0o700);
   },
 );

@@ -1,9 +1,15 @@
 /**
  * Tests `wal_dir`, which keeps the WAL on a separate disk. pg_wal is then a symlink to a directory on that disk.
  *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. An epoch is the term of
+ * one primary: `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream.
+ * A rewind runs pg_rewind, and a clone copies a new data directory. `underLoad()` has clients insert rows throughout,
+ * and fails if an acknowledged row is lost. The steps of a test share its cluster, and run in order until one fails.
+ *
  * @module
  */
-import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { assertEquals, assertMatch, assertNotEquals, assertNotMatch } from "@std/assert";
 import { basename, dirname, join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
@@ -16,10 +22,11 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys } from "../../kits/postgres/fault_test_kit.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { completeMemberTask, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { type PgCluster, type PgClusterOptions, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { completeMemberTask, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
+import { orderedSteps } from "../ordered_steps.ts";
 
 const DISK_MB = 512;
 const testWithMounts = CAN_MOUNT ? Deno.test : Deno.test.ignore;
@@ -50,136 +57,197 @@ async function untilStatusShows(cluster: PgCluster, text: RegExp): Promise<void>
   });
 }
 
-testWithMounts("WAL stays on its own disk through a failover, a rewind, clones and the loss of that disk", async () => {
-  await using first = await mountVolume();
-  await using second = await mountVolume();
-  await using third = await mountVolume();
-  const diskOf = ({ id }: { id: number }): string => present([first, second, third][id - 1], "a disk").path;
-  await withPgCluster(
-    { flagsOf: (id) => ({ "postgresql-wal-dir": diskOf({ id }) }) },
-    (cluster) =>
-      underLoad(cluster, async (scenario) => {
-        const oldPrimary = scenario.before.primary;
-        const disk = diskOf(oldPrimary);
-        for (const node of cluster.nodes) await untilOnlyWal(node, diskOf(node));
+/** A WAL disk for each of three nodes. */
+interface WalDisks extends AsyncDisposable {
+  pathOf(id: number): string;
+  flagsOf(id: number): Record<string, string>;
+}
 
-        // A rewind keeps the WAL directory.
-        const originalWal = await realWalPath(oldPrimary);
-        await killWithUnreplicatedWal(scenario, 1);
-        await cluster.untilWritable(scenario.before.epoch);
-        oldPrimary.restart();
-        await cluster.settled();
-        assertMatch(oldPrimary.agent.process().output(), AGENT.rewound);
-        assertEquals(await realWalPath(oldPrimary), originalWal);
+async function mountWalDisks(): Promise<WalDisks> {
+  await using stack = new AsyncDisposableStack();
+  const disks = [stack.use(await mountVolume()), stack.use(await mountVolume()), stack.use(await mountVolume())];
+  const pathOf = (id: number): string => present(disks[id - 1], "a disk").path;
+  return Object.assign(stack.move(), { pathOf, flagsOf: (id: number) => ({ "postgresql-wal-dir": pathOf(id) }) });
+}
 
-        // A clone creates a new WAL directory, and deletes the old one.
-        await completeMemberTask(cluster, oldPrimary, "reinit");
-        await cluster.settled();
-        assertNotEquals(await realWalPath(oldPrimary), originalWal);
-        await untilOnlyWal(oldPrimary, disk);
+/** Runs a function with a disk unmounted from its mount point, which anybody may then write to. */
+async function whileUnmounted(cluster: PgCluster, disk: string, run: () => Promise<void>): Promise<void> {
+  // A second mount keeps the disk's content alive.
+  const aside = join(cluster.root, "aside");
+  await Deno.mkdir(aside);
+  await runTool(["mount", "--bind", disk, aside]);
+  try {
+    await runTool(["umount", "--lazy", disk]);
+    await Deno.chmod(disk, 0o777);
+    await run();
+    await runTool(["mount", "--bind", aside, disk]);
+  } finally {
+    await runTool(["umount", "--lazy", aside]);
+  }
+}
 
-        // The node waits for a disk that is not mounted, and writes nothing to its mount point.
-        const [cloned, aside] = [await realWalPath(oldPrimary), join(cluster.root, "aside")];
-        await oldPrimary.kill();
-        await Deno.mkdir(aside);
-        await runTool(["mount", "--bind", disk, aside]);
-        try {
-          await runTool(["umount", "--lazy", disk]);
-          await Deno.chmod(disk, 0o777);
-          oldPrimary.restart();
-          await untilStatusShows(cluster, /No separate file system is mounted/);
-          assertEquals(await listNames(disk), []);
-          await runTool(["mount", "--bind", aside, disk]);
-        } finally {
-          await runTool(["umount", "--lazy", aside]);
-        }
-        const { primary, epoch } = await cluster.settled();
-        assertEquals(await realWalPath(oldPrimary), cloned);
+/** Runs a function on a new cluster under write load. */
+function withLoadedCluster(options: PgClusterOptions, run: (scenario: FaultUnderLoad) => Promise<void>): Promise<void> {
+  return withPgCluster(options, (cluster) => underLoad(cluster, run, "light"));
+}
 
-        // The primary comes back with an empty disk.
-        await primary.kill();
-        await Deno.remove(await realWalPath(primary), { recursive: true });
-        primary.restart();
-        assertNotEquals((await cluster.untilWritable(epoch)).primary.id, primary.id);
-        const next = await cluster.settled();
-        await untilOnlyWal(primary, diskOf(primary));
+testWithMounts("with a WAL disk on each node", async (t) => {
+  const step = orderedSteps(t);
+  await using disks = await mountWalDisks();
 
-        // The primary's WAL disk fills up.
-        const filler = join(diskOf(next.primary), "filler");
-        await fillDisk(filler);
-        assertNotEquals((await cluster.untilWritable(next.epoch)).primary.id, next.primary.id);
-        await Deno.remove(filler);
-        await cluster.settled();
-      }, "light"),
-  );
-});
+  await withLoadedCluster({ flagsOf: disks.flagsOf }, async (scenario) => {
+    const { cluster, before: { primary: firstPrimary, epoch: firstEpoch } } = scenario;
+    const firstDisk = disks.pathOf(firstPrimary.id);
 
-testWithMounts("existing WAL moves to wal_dir and back, even after a crash during the move", async () => {
-  await using disk = await mountVolume();
-  await withPgCluster({}, (cluster) =>
-    underLoad(cluster, async () => {
-      const [node] = await bothStandbys(cluster);
-      const { configFile } = node.agent;
-      const [originalConfig, wal] = [await Deno.readTextFile(configFile), await realWalPath(node)];
+    await step("every node starts with its WAL on its disk", async () => {
+      for (const node of cluster.nodes) await untilOnlyWal(node, disks.pathOf(node.id));
+    });
 
-      await Deno.writeTextFile(configFile, originalConfig.replace(/^\[postgresql\]$/m, `$&\nwal_dir = ${disk.path}`));
-      await node.killAgent();
-      node.restart();
-      await until(
-        async () => /wal_dir/.test(node.agent.process().output()) || await realWalPath(node) !== wal || null,
-        {
-          what: "wal_dir waits for a restart, or the guard has stopped PostgreSQL",
-        },
-      );
+    await step("a rewind keeps the WAL directory", async () => {
+      const walBefore = await realWalPath(firstPrimary);
+      const unreplicatedCommits = 1;
+      await killWithUnreplicatedWal(scenario, unreplicatedCommits);
+      await cluster.untilWritable(firstEpoch);
 
-      // Simulates a crash between the two renames of a move.
-      await node.kill();
-      const unfinished = join(disk.path, "pgraft-wal-00000000");
-      await Deno.mkdir(unfinished);
-      await chownToNodeUser(unfinished);
-      await Deno.symlink(unfinished, `${wal}.pgraft-new`);
-      await Deno.rename(wal, `${wal}.pgraft-old`);
-      node.restart();
-      await untilStreamsWithoutClone(cluster, node);
-      await untilOnlyWal(node, disk.path);
+      firstPrimary.restart();
+      await cluster.settled();
 
-      // Without wal_dir, the WAL moves back into the data directory.
-      await node.kill();
-      await Deno.writeTextFile(configFile, originalConfig);
-      node.restart();
-      await untilStreamsWithoutClone(cluster, node);
-      assertEquals([await realWalPath(node), await listNames(disk.path)], [wal, ["lost+found"]]);
-      assertEquals((await listNames(node.dataDir)).filter((name) => name.startsWith("pg_wal")), ["pg_wal"]);
-    }, "light"));
+      assertMatch(firstPrimary.agent.process().output(), AGENT.rewound);
+      assertEquals(await realWalPath(firstPrimary), walBefore);
+    });
+
+    await step("a clone replaces the WAL directory", async () => {
+      const walBefore = await realWalPath(firstPrimary);
+
+      await completeMemberTask(cluster, firstPrimary, "reinit");
+      await cluster.settled();
+
+      assertNotEquals(await realWalPath(firstPrimary), walBefore);
+      await untilOnlyWal(firstPrimary, firstDisk);
+    });
+
+    await step("a node waits for a disk that is not mounted, instead of using its mount point", async () => {
+      const walBefore = await realWalPath(firstPrimary);
+      await firstPrimary.kill();
+
+      await whileUnmounted(cluster, firstDisk, async () => {
+        firstPrimary.restart();
+
+        await untilStatusShows(cluster, /No separate file system is mounted/);
+        assertEquals(await listNames(firstDisk), []);
+      });
+
+      await cluster.settled();
+      assertEquals(await realWalPath(firstPrimary), walBefore);
+    });
+
+    await step("a primary that returns with an empty disk rejoins as a standby", async () => {
+      const { primary, epoch } = await cluster.settled();
+      await primary.kill();
+      await Deno.remove(await realWalPath(primary), { recursive: true });
+
+      primary.restart();
+
+      const after = await cluster.untilWritable(epoch);
+      assertNotEquals(after.primary.id, primary.id);
+      await cluster.settled();
+      await untilOnlyWal(primary, disks.pathOf(primary.id));
+    });
+
+    await step("a primary whose disk fills up is replaced", async () => {
+      const { primary, epoch } = await cluster.settled();
+      const filler = join(disks.pathOf(primary.id), "filler");
+
+      await fillDisk(filler);
+
+      const after = await cluster.untilWritable(epoch);
+      assertNotEquals(after.primary.id, primary.id);
+      await Deno.remove(filler);
+      await cluster.settled();
+    });
+  });
 });
 
 async function untilStreamsWithoutClone(cluster: PgCluster, node: PgNode): Promise<void> {
   await until(() => node.postmaster(), { what: "PostgreSQL runs" });
   await cluster.settled();
-  assert(!AGENT.cloning.test(node.agent.process().output()));
+  assertNotMatch(node.agent.process().output(), AGENT.cloning);
 }
 
+/** Leaves a dead node as a crash between the two renames of a move would: without any pg_wal. */
+async function simulateInterruptedMove(pgWal: string, disk: string): Promise<void> {
+  const unfinished = join(disk, "pgraft-wal-00000000");
+  await Deno.mkdir(unfinished);
+  await chownToNodeUser(unfinished);
+  await Deno.symlink(unfinished, `${pgWal}.pgraft-new`);
+  await Deno.rename(pgWal, `${pgWal}.pgraft-old`);
+}
+
+testWithMounts("the existing WAL of a standby", async (t) => {
+  const step = orderedSteps(t);
+  await using disk = await mountVolume();
+
+  await withLoadedCluster({}, async ({ cluster }) => {
+    const [standby] = await bothStandbys(cluster);
+    const { configFile } = standby.agent;
+    const originalConfig = await Deno.readTextFile(configFile);
+    const pgWal = await realWalPath(standby);
+
+    await step("is due to move once the agent restarts with wal_dir", async () => {
+      await Deno.writeTextFile(configFile, originalConfig.replace(/^\[postgresql\]$/m, `$&\nwal_dir = ${disk.path}`));
+
+      await standby.killAgent();
+      standby.restart();
+
+      // The move needs a restart of PostgreSQL. It happens at once if that was stopped while the agent was away.
+      await until(async () => {
+        const isAnnounced = /wal_dir/.test(standby.agent.process().output());
+        return isAnnounced || await realWalPath(standby) !== pgWal || null;
+      }, { what: "wal_dir waits for a restart, or the guard has stopped PostgreSQL" });
+    });
+
+    await step("moves to wal_dir, even after a crash during the move", async () => {
+      await standby.kill();
+      await simulateInterruptedMove(pgWal, disk.path);
+
+      standby.restart();
+
+      await untilStreamsWithoutClone(cluster, standby);
+      await untilOnlyWal(standby, disk.path);
+    });
+
+    await step("moves back when wal_dir is removed, and leaves nothing behind", async () => {
+      await standby.kill();
+      await Deno.writeTextFile(configFile, originalConfig);
+
+      standby.restart();
+
+      await untilStreamsWithoutClone(cluster, standby);
+      assertEquals(await realWalPath(standby), pgWal);
+      assertEquals(await listNames(disk.path), ["lost+found"]);
+      const walEntries = (await listNames(standby.dataDir)).filter((name) => name.startsWith("pg_wal"));
+      assertEquals(walEntries, ["pg_wal"]);
+    });
+  });
+});
+
 testWithMounts("a backup of a cluster with WAL disks is restored onto WAL disks", async () => {
-  await using target = await createTestRepository();
-  await using source = await mountVolume();
-  await withPgCluster({ size: 1, flags: { ...target.flags, "postgresql-wal-dir": source.path } }, async (cluster) => {
+  await using repository = await createTestRepository();
+  await using sourceDisk = await mountVolume();
+  const sourceFlags = { ...repository.flags, "postgresql-wal-dir": sourceDisk.path };
+  await withPgCluster({ size: 1, flags: sourceFlags }, async (cluster) => {
+    // Every test cluster has the table ledger (writer, number).
     await onPrimary(cluster, "insert into ledger values (1, 7)");
     await untilRestorable(cluster);
-    await untilOnlyWal(cluster.node(1), source.path);
+    await untilOnlyWal(cluster.node(1), sourceDisk.path);
   });
-
-  await using first = await mountVolume();
-  await using second = await mountVolume();
-  await using third = await mountVolume();
-  const diskOf = (id: number): string => present([first, second, third][id - 1], "a disk").path;
-  const options = {
-    flags: target.flags,
-    flagsOf: (id: number) => ({ "postgresql-wal-dir": diskOf(id) }),
-  };
+  await using disks = await mountWalDisks();
+  const options = { flags: repository.flags, flagsOf: disks.flagsOf };
 
   await withRestoredCluster(options, "pgraft restore --to latest --unverified", async (cluster) => {
     await cluster.settled();
+
     assertEquals(await onPrimary(cluster, "select number from ledger"), "7");
-    for (const node of cluster.nodes) await untilOnlyWal(node, diskOf(node.id));
+    for (const node of cluster.nodes) await untilOnlyWal(node, disks.pathOf(node.id));
   });
 });

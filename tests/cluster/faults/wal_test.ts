@@ -1,6 +1,12 @@
 /**
- * Tests that a node which has fallen behind gets its WAL from a replication slot or the archive, and is cloned only as
- * a last resort.
+ * Tests that a node which has fallen behind gets its WAL from a replication slot or from the backups' WAL archive. A
+ * clone, which copies the whole data directory, is only the last resort (R41 in docs/internals/rules.md).
+ *
+ * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
+ * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. An epoch is the term of
+ * one primary: `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream.
+ * A test under load has clients insert rows throughout, and fails if an acknowledged row is lost. `writeWal()` takes
+ * megabytes, and ends with checkpoints that remove the WAL that nothing keeps.
  *
  * @module
  */
@@ -14,6 +20,7 @@ import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {
   bothStandbys,
   freezeProcessByTitle,
+  LONG_STATEMENT_MS,
   testUnderLoad,
   valueOn,
   walEndOf,
@@ -29,32 +36,32 @@ const WAL_FETCHED = /code=archive_fetch_started/;
 /** Only slots keep WAL. */
 const SLOTS_ONLY = { wal_keep_size: "0", max_wal_size: "128MB" };
 
-const SMALL_SLOT_LIMIT = { ...SLOTS_ONLY, max_slot_wal_keep_size: "32MB" };
-
+/** The limit for catching up on much WAL. */
 const SETTLE_MS = 600_000;
 const THREE_GB_IN_MB = 3 * 1024;
+const MB = 1024 * 1024;
 
-function countClones({ agent }: PgNode): number {
-  return agent.process().output().split(AGENT.cloning).length - 1;
+/** Returns what a node's agent has logged since its last start. */
+function logOf({ agent }: PgNode): string {
+  return agent.process().output();
 }
 
-/** Kills the primary with an unreplicated commit, and restarts it after its successor has written much WAL. */
-async function rejoinOldPrimaryLate(
-  scenario: FaultUnderLoad,
-  megabytes: number,
-  beforeRestart?: () => Promise<unknown>,
-): Promise<void> {
-  const { cluster, before: { primary: oldPrimary, epoch } } = scenario;
-  await killWithUnreplicatedWal(scenario, 1);
-  await writeWal((await cluster.untilWritable(epoch)).primary, megabytes);
-  await beforeRestart?.();
-  oldPrimary.restart();
-  await cluster.settled(SETTLE_MS);
+function countClones(node: PgNode): number {
+  return logOf(node).split(AGENT.cloning).length - 1;
 }
 
+/** Kills the primary with a commit that no standby has, so that it needs a rewind. Returns its successor. */
+async function failOverWithDivergence(scenario: FaultUnderLoad): Promise<PgNode> {
+  const unreplicatedCommits = 1;
+  await killWithUnreplicatedWal(scenario, unreplicatedCommits);
+  const { primary } = await scenario.cluster.untilWritable(scenario.before.epoch);
+  return primary;
+}
+
+/** Runs a function under load, on a cluster that archives its WAL. */
 async function withArchive(run: (scenario: FaultUnderLoad) => Promise<void>): Promise<void> {
-  await using target = await createTestRepository();
-  await withPgCluster({ flags: target.flags, parameters: SLOTS_ONLY }, async (cluster) => {
+  await using repository = await createTestRepository();
+  await withPgCluster({ flags: repository.flags, parameters: SLOTS_ONLY }, async (cluster) => {
     await untilRestorable(cluster);
     await underLoad(cluster, run, "light");
   });
@@ -69,149 +76,175 @@ async function moveWalToArchive(cluster: PgCluster, absent: PgNode): Promise<voi
   await writeWal(primary, 64);
 }
 
-testUnderLoad("R41: an old primary that returns after 3 GB of WAL is rewound, not cloned", {}, async (scenario) => {
-  await rejoinOldPrimaryLate(scenario, THREE_GB_IN_MB);
+testUnderLoad("an old primary that returns after 3 GB of WAL is rewound, not cloned", {}, async (scenario) => {
+  const { cluster, before: { primary: oldPrimary } } = scenario;
+  const newPrimary = await failOverWithDivergence(scenario);
+  await writeWal(newPrimary, THREE_GB_IN_MB);
 
-  assertMatch(scenario.before.primary.agent.process().output(), AGENT.rewound);
-  assertEquals(countClones(scenario.before.primary), 0);
+  oldPrimary.restart();
+  await cluster.settled(SETTLE_MS);
+
+  assertMatch(logOf(oldPrimary), AGENT.rewound);
+  assertEquals(countClones(oldPrimary), 0);
 });
 
-Deno.test("R41: an old primary fetches 3 GB of WAL from the archive when no slot has kept it", () =>
+Deno.test("an old primary fetches 3 GB of WAL from the archive when no slot has kept it", () =>
   withArchive(async (scenario) => {
-    await rejoinOldPrimaryLate(
-      scenario,
-      THREE_GB_IN_MB,
-      () => moveWalToArchive(scenario.cluster, scenario.before.primary),
-    );
+    const { cluster, before: { primary: oldPrimary } } = scenario;
+    const newPrimary = await failOverWithDivergence(scenario);
+    await writeWal(newPrimary, THREE_GB_IN_MB);
+    await moveWalToArchive(cluster, oldPrimary);
 
-    assertMatch(
-      scenario.before.primary.agent.process().output(),
-      /code=rewind_completed[^]*code=archive_fetch_started/,
-    );
-    assertEquals(countClones(scenario.before.primary), 0);
+    oldPrimary.restart();
+    await cluster.settled(SETTLE_MS);
+
+    assertMatch(logOf(oldPrimary), /code=rewind_completed[^]*code=archive_fetch_started/);
+    assertEquals(countClones(oldPrimary), 0);
   }));
 
-Deno.test("R41: a standby that has missed a failover and much WAL catches up from the archive", () =>
-  withArchive(async ({ cluster, before: { primary } }) => {
-    const [absent, next] = await bothStandbys(cluster);
+/** Switches over as soon as the target has caught up. Uses the target's API, because other nodes may be down. */
+async function switchOverTo(cluster: PgCluster, { id }: PgNode): Promise<void> {
+  const command = `switchover ${id} --yes --api ${ctlSocketOf(cluster, id)}`;
+  await until(async () => (await tryCtl(cluster, `${command} --dry-run`)).code === 0 || null, {
+    what: "the target has caught up",
+  });
+  await runCtl(cluster, command);
+}
 
+Deno.test("a standby that has missed a switchover and much WAL catches up from the archive", () =>
+  withArchive(async ({ cluster, before: { primary: oldPrimary } }) => {
+    const [absent, newPrimary] = await bothStandbys(cluster);
     await absent.kill();
-    await writeWal(primary, 64);
-
-    const line = `switchover ${next.id} --yes --api ${ctlSocketOf(cluster, next.id)}`;
-    await until(async () => (await tryCtl(cluster, `${line} --dry-run`)).code === 0 || null, {
-      what: "the target has caught up",
-    });
-    await runCtl(cluster, line);
-    await writeWal(next, 256);
+    await writeWal(oldPrimary, 64);
+    await switchOverTo(cluster, newPrimary);
+    await writeWal(newPrimary, 256);
     await moveWalToArchive(cluster, absent);
 
     absent.restart();
     await cluster.settled(SETTLE_MS);
-    assertMatch(absent.agent.process().output(), WAL_FETCHED);
+
+    assertMatch(logOf(absent), WAL_FETCHED);
     assertEquals(countClones(absent), 0);
   }));
 
-Deno.test("R41: a second site catches up from the archive after a long outage", async () => {
-  await using target = await createTestRepository();
-  const flagsOf = (id: number): Record<string, string> => id > 2 ? { "node-site": "west" } : {};
-  await withPgCluster({ size: 4, flagsOf, flags: target.flags, parameters: SLOTS_ONLY }, async (cluster) => {
+Deno.test("a second site catches up from the archive after a long outage", async () => {
+  await using repository = await createTestRepository();
+  const westIds = [3, 4];
+  const flagsOf = (id: number): Record<string, string> => westIds.includes(id) ? { "node-site": "west" } : {};
+  await withPgCluster({ size: 4, flagsOf, flags: repository.flags, parameters: SLOTS_ONLY }, async (cluster) => {
     const { primary } = await cluster.settled();
     await untilRestorable(cluster);
-    const west = [cluster.node(3), cluster.node(4)];
-
+    const west = westIds.map(cluster.node);
     for (const node of west) await node.kill();
     await writeWal(primary, 256);
     for (const node of west) await moveWalToArchive(cluster, node);
 
     for (const node of west) node.restart();
     await cluster.settled(SETTLE_MS);
+
     assertMatch(cluster.output(), WAL_FETCHED);
-    assertEquals(west.map(countClones), [0, 0]);
+    for (const node of west) assertEquals(countClones(node), 0);
   });
 });
 
-Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
+Deno.test("a rewind takes the WAL before the fork from the archive", () =>
   withArchive(async ({ cluster, before: { primary: oldPrimary, epoch } }) => {
     const standbys = await cluster.standbys();
+    // pg_rewind reads back to the last checkpoint that both servers share. This one ends up three segments back.
     await oldPrimary.query("checkpoint");
     await finishSegments(cluster, 3);
     await untilRestorable(cluster);
-    const first = await valueOn(oldPrimary, "select redo_wal_file from pg_control_checkpoint()");
-
-    // The old primary diverges, and loses the segment with the last checkpoint that it shares with the standbys.
+    const checkpointSegment = await valueOn(oldPrimary, "select redo_wal_file from pg_control_checkpoint()");
+    // The old primary diverges by a checkpoint of its own, and loses that segment.
     await Promise.all(standbys.map((node) => node.kill()));
     await oldPrimary.queryLocally("checkpoint");
     await oldPrimary.kill();
-    await removeIfExists(join(oldPrimary.dataDir, "pg_wal", first));
-
+    await removeIfExists(join(oldPrimary.dataDir, "pg_wal", checkpointSegment));
     for (const node of standbys) node.restart();
     await cluster.untilWritable(epoch);
+
     oldPrimary.restart();
     await cluster.settled(SETTLE_MS);
 
-    assertMatch(oldPrimary.agent.process().output(), AGENT.rewound);
+    assertMatch(logOf(oldPrimary), AGENT.rewound);
     assertEquals(countClones(oldPrimary), 0);
   }));
 
-testUnderLoad("R41: an old primary is cloned if the WAL that it needs is no longer available", {
-  parameters: SMALL_SLOT_LIMIT,
-}, async (scenario) => {
-  await rejoinOldPrimaryLate(scenario, 256);
+testUnderLoad(
+  "an old primary is cloned if the WAL that it needs is no longer available",
+  { parameters: { ...SLOTS_ONLY, max_slot_wal_keep_size: "32MB" } },
+  async (scenario) => {
+    const { cluster, before: { primary: oldPrimary } } = scenario;
+    const newPrimary = await failOverWithDivergence(scenario);
+    await writeWal(newPrimary, 256);
 
-  assertEquals(countClones(scenario.before.primary), 1);
-});
+    oldPrimary.restart();
+    await cluster.settled(SETTLE_MS);
 
-testUnderLoad("R41: one clone suffices, however much WAL is written before the standby streams", {
-  parameters: { max_wal_size: "128MB" },
-}, async ({ cluster, before: { primary } }) => {
-  const [standby] = await bothStandbys(cluster);
-
-  await standby.kill();
-  await Deno.remove(standby.dataDir, { recursive: true });
-  standby.restart();
-
-  await freezeProcessByTitle(standby, /: startup/);
-  await writeWal(primary, 1280);
-  standby.thaw();
-
-  await cluster.settled(SETTLE_MS);
-  assertEquals(countClones(standby), 1);
-});
-
-testUnderLoad("R41: a slow standby is not cloned after a bulk load", {
-  parameters: { max_wal_size: "128MB" },
-  flags: { "cluster-failover-timeout": "2min" },
-}, async ({ cluster, before }) => {
-  const standbys = await cluster.standbys();
-  const clones = standbys.map(countClones);
-  for (const standby of standbys) await freezeProcessByTitle(standby, /: walreceiver/);
-
-  // Writes 1,800 MB of WAL that neither standby receives.
-  await valueOn(
-    before.primary,
-    "set synchronous_commit = local; select count(pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))) from generate_series(1, 1800)",
-  );
-  await valueOn(before.primary, "checkpoint");
-
-  for (const standby of standbys) standby.thaw();
-  assertEquals(await cluster.settled(SETTLE_MS), before);
-  assertEquals(standbys.map(countClones), clones);
-});
+    assertEquals(countClones(oldPrimary), 1);
+  },
+);
 
 testUnderLoad(
-  "R41: standbys release the WAL that every member has",
-  { parameters: { wal_keep_size: "0" } },
+  "one clone suffices although ten times max_wal_size is written before the standby streams",
+  { parameters: { max_wal_size: "128MB" } },
+  async ({ cluster, before: { primary } }) => {
+    const [standby] = await bothStandbys(cluster);
+    await standby.kill();
+    await Deno.remove(standby.dataDir, { recursive: true });
+    standby.restart();
+
+    // The startup process appears when the clone is complete.
+    await freezeProcessByTitle(standby, /: startup/);
+    await writeWal(primary, 1280);
+    standby.thaw();
+
+    await cluster.settled(SETTLE_MS);
+    assertEquals(countClones(standby), 1);
+  },
+);
+
+/** Writes 1,800 MB of WAL without waiting for a standby. */
+const BULK_LOAD = `set synchronous_commit = local;
+  select count(pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))) from generate_series(1, 1800)`;
+
+testUnderLoad(
+  "slow standbys are not cloned after a bulk load",
+  // The long timeout prevents a failover while no standby receives WAL.
+  { parameters: { max_wal_size: "128MB" }, flags: { "cluster-failover-timeout": "2min" } },
   async ({ cluster, before }) => {
-    const lsn = await walEndOf(before.primary);
-    await writeWal(before.primary, 64);
+    const standbys = await cluster.standbys();
+    const clonesBefore = standbys.map(countClones);
+    for (const standby of standbys) await freezeProcessByTitle(standby, /: walreceiver/);
+
+    await before.primary.queryLocally(BULK_LOAD, LONG_STATEMENT_MS);
+    await before.primary.queryLocally("checkpoint", LONG_STATEMENT_MS);
+    for (const standby of standbys) standby.thaw();
+
+    assertEquals(await cluster.settled(SETTLE_MS), before);
+    assertEquals(standbys.map(countClones), clonesBefore);
+  },
+);
+
+/** Returns the position from which a node's slots keep WAL, after a checkpoint. */
+async function oldestKeptPosition(node: PgNode): Promise<number> {
+  return Number(await valueOn(node, "checkpoint; select min(restart_lsn) - '0/0' from pg_replication_slots"));
+}
+
+// A standby has slots for the other nodes too, in case it is promoted.
+testUnderLoad(
+  "the slots on standbys release the WAL that every node has",
+  { parameters: { wal_keep_size: "0" } },
+  async ({ cluster, before: { primary } }) => {
+    const start = await walEndOf(primary);
+
+    await writeWal(primary, 64);
 
     for (const standby of await cluster.standbys()) {
-      // Of the 64 MB written, the slots must release at least 60.
-      const oldest = "checkpoint; select min(restart_lsn) - '0/0' from pg_replication_slots";
-      await until(async () => Number(await valueOn(standby, oldest)) > lsn + (60 << 20) || null, {
-        what: "its slots have moved",
-      });
+      await until(async () => {
+        const releasedBytes = await oldestKeptPosition(standby) - start;
+        return releasedBytes > 60 * MB || null;
+      }, { what: "its slots have moved" });
     }
   },
 );
