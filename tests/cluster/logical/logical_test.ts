@@ -1,10 +1,13 @@
 /**
- * Tests logical replication through many changes of the primary, cycling through the kinds of change below.
+ * Tests that a logical subscriber misses no row through many changes of the publisher's primary.
+ *
+ * The publisher is a three-node cluster to which clients keep writing. Each step is one change, of the kinds below in
+ * turn. It passes when the subscriber receives a row from the next primary. The steps run in order, and the last
+ * compares all rows. An epoch is the term of one primary, and `kill()` ends a node like a power loss.
  *
  * @module
  */
-import { assert } from "@std/assert";
-import { parseLsn } from "../../../base/mod.ts";
+import { parseLsn, present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { walEndOf } from "../../kits/postgres/fault_test_kit.ts";
 import type { PgCluster, PgNode, PrimaryEpoch } from "../../kits/postgres/mod.ts";
@@ -19,16 +22,22 @@ import {
   untilSlotCopied,
   withSubscriber,
 } from "../../kits/postgres/subscriber_kit.ts";
+import { orderedSteps } from "../ordered_steps.ts";
 
 const CHANGES = Number(Deno.env.get("LOGICAL_CHANGES") ?? 100);
 const MAJOR = Number(Deno.env.get("LOGICAL_MAJOR") ?? 18);
 
+/** The cluster and its subscriber just before a change. */
 interface Round extends Subscribed, PrimaryEpoch {
   readonly standbys: readonly PgNode[];
   /** The standby that this round switches over to, or kills. */
   readonly chosen: PgNode;
-  /** Waits until the next primary is open and the subscriber reads from it. */
-  untilReplaced(): Promise<void>;
+}
+
+/** Waits until a later primary accepts writes, and the subscriber receives them. */
+async function untilSubscriberFollows(round: Round): Promise<void> {
+  await round.cluster.untilWritable(round.epoch);
+  await untilDelivered(round);
 }
 
 /** A standby first streams the end of the old timeline. It then stops briefly, and a switchover to it is refused. */
@@ -42,85 +51,126 @@ async function untilOnNewTimeline(cluster: PgCluster, standby: PgNode): Promise<
   }, { what: `node ${standby.id} has WAL of the new timeline` });
 }
 
-/** Each kind leaves all nodes running. A failover does not wait for slot synchronization, so the faults do. */
-const CHANGE_KINDS: readonly (readonly [string, (round: Round) => Promise<void>])[] = [
-  ["a switchover", async ({ chosen, untilReplaced }) => {
-    await switchOverTo(chosen);
-    await untilReplaced();
-  }],
-  [
-    "a switchover and back",
-    async ({ cluster, primary, chosen, untilReplaced }) => {
-      await switchOverTo(chosen);
-      await untilOnNewTimeline(cluster, primary);
-      await cluster.settled();
-      await switchOverTo(primary);
-      await untilReplaced();
+interface ChangeKind {
+  readonly name: string;
+  /** Leaves all nodes running. */
+  run(round: Round): Promise<void>;
+}
+
+// A switchover waits until the standbys have a copy of the subscriber's slot. A failover cannot, so the test does.
+const CHANGE_KINDS: readonly ChangeKind[] = [
+  {
+    name: "a switchover",
+    async run(round): Promise<void> {
+      await switchOverTo(round.chosen);
+
+      await untilSubscriberFollows(round);
     },
-  ],
-  ["a killed node", async ({ primary, standbys, untilReplaced }) => {
-    await untilSlotCopied(standbys);
-    await primary.kill();
-    await untilReplaced();
-    primary.restart();
-  }],
-  ["a killed postmaster", async ({ primary, standbys, untilReplaced }) => {
-    await untilSlotCopied(standbys);
-    primary.killPostmaster();
-    await untilReplaced();
-  }],
-  ["a frozen node", async (round) => {
-    const { cluster, primary, epoch, standbys, untilReplaced } = round;
-    await untilSlotCopied(standbys);
-    primary.freeze();
-    await cluster.untilWritable(epoch);
-    // A subscriber ignores connect_timeout, so it may wait for the frozen node.
-    primary.thaw();
-    await untilReplaced();
-  }],
-  [
-    "a row that no standby has",
-    async ({ primary, standbys, untilReplaced }) => {
-      await untilSlotCopied(standbys);
-      await killWithUnsentRow(primary, standbys);
-      await untilReplaced();
-      primary.restart();
+  },
+  {
+    name: "a switchover and back",
+    async run(round): Promise<void> {
+      await switchOverTo(round.chosen);
+      await untilOnNewTimeline(round.cluster, round.primary);
+      await round.cluster.settled();
+
+      await switchOverTo(round.primary);
+
+      await untilSubscriberFollows(round);
     },
-  ],
-  ["a standby that the subscriber has overtaken", async (round) => {
-    const { primary, standbys, chosen, untilReplaced } = round;
-    await untilSlotCopied(standbys);
-    await chosen.kill();
-    await untilDelivered(round);
-    await primary.kill();
-    chosen.restart();
-    await untilReplaced();
-    primary.restart();
-  }],
+  },
+  {
+    name: "the primary's node is killed",
+    async run(round): Promise<void> {
+      await untilSlotCopied(round.standbys);
+
+      await round.primary.kill();
+
+      await untilSubscriberFollows(round);
+      round.primary.restart();
+    },
+  },
+  {
+    name: "the primary's postmaster is killed",
+    async run(round): Promise<void> {
+      await untilSlotCopied(round.standbys);
+
+      round.primary.killPostmaster();
+
+      await untilSubscriberFollows(round);
+    },
+  },
+  {
+    name: "the primary's node is frozen",
+    async run(round): Promise<void> {
+      await untilSlotCopied(round.standbys);
+
+      round.primary.freeze();
+      await round.cluster.untilWritable(round.epoch);
+      // A subscriber ignores connect_timeout, so it may wait for the frozen node.
+      round.primary.thaw();
+
+      await untilSubscriberFollows(round);
+    },
+  },
+  {
+    name: "the primary is killed with a row that no standby has",
+    async run(round): Promise<void> {
+      await untilSlotCopied(round.standbys);
+
+      await killWithUnsentRow(round.primary, round.standbys);
+
+      await untilSubscriberFollows(round);
+      round.primary.restart();
+    },
+  },
+  {
+    name: "the primary is killed while the subscriber is ahead of a standby",
+    async run(round): Promise<void> {
+      await untilSlotCopied(round.standbys);
+      await round.chosen.kill();
+      await untilDelivered(round);
+
+      await round.primary.kill();
+      round.chosen.restart();
+
+      await untilSubscriberFollows(round);
+      round.primary.restart();
+    },
+  },
 ];
+
+/** The ways to reach the primary: every node's PostgreSQL port, or every node's router, which forwards to it. */
+const ROUTES = [
+  { name: "directly", portOf: (node: PgNode): number => node.port },
+  { name: "through the routers", portOf: (node: PgNode): number => node.router.readWrite },
+];
+
+/** Every kind of change on the first route, and then every kind on the second. */
+const CASES = ROUTES.flatMap((route) => CHANGE_KINDS.map((kind) => ({ route, kind })));
+
+/** Returns the item for a round, and starts over at the end of the list. */
+function inTurn<T>(items: readonly T[], index: number): T {
+  return present(items[index % items.length], "an item");
+}
 
 Deno.test(`a subscriber stays consistent through ${CHANGES} changes of primary on PostgreSQL ${MAJOR}`, (t) =>
   withSubscriber(MAJOR, async (subscribed) => {
     const { cluster, subscriber } = subscribed;
+    const step = orderedSteps(t);
+
     for (let index = 0; index < CHANGES; index++) {
-      const { primary, epoch } = await cluster.settled();
-      // Each cycle alternates between direct connections and connections through the routers.
-      const isDirect = Math.floor(index / CHANGE_KINDS.length) % 2 === 0;
-      const source = sourceAt(cluster.nodes.map(({ port, router }) => isDirect ? port : router.readWrite));
-      await subscriber.query(`alter subscription ${SUBSCRIPTION} connection '${source}'`);
+      const { route, kind } = inTurn(CASES, index);
 
-      const standbys = await cluster.standbys();
-      const chosen = standbys[index % standbys.length];
-      const [name, change] = CHANGE_KINDS[index % CHANGE_KINDS.length] ?? [];
-      assert(chosen && change);
-      const untilReplaced = async (): Promise<void> => {
-        await cluster.untilWritable(epoch);
-        await untilDelivered(subscribed);
-      };
+      await step(`${index + 1}: ${kind.name}, subscribed ${route.name}`, async () => {
+        const { primary, epoch } = await cluster.settled();
+        const source = sourceAt(cluster.nodes.map(route.portOf));
+        await subscriber.query(`alter subscription ${SUBSCRIPTION} connection '${source}'`);
+        const standbys = await cluster.standbys();
 
-      const round = { ...subscribed, primary, epoch, standbys, chosen, untilReplaced };
-      assert(await t.step(`${index + 1}: ${name}`, () => change(round)));
+        await kind.run({ ...subscribed, primary, epoch, standbys, chosen: inTurn(standbys, index) });
+      });
     }
 
-    await assertSameRows(subscribed);
+    await step("the subscriber has exactly the primary's rows", () => assertSameRows(subscribed));
   }));
