@@ -1,6 +1,10 @@
 /**
- * Preloaded into a node that logs at level debug. While the file in its URL's query names this node, it counts the
- * agent's steps, and kills the server, the agent or both after one of them. It then replaces the order by that step.
+ * Kills a node from the inside, right after one step of a promotion, a rewind or a clone. `kills_test.ts` preloads this
+ * module into each node's pgraft process, the agent, which must log at level debug.
+ *
+ * The test and this module share a file, whose path is in this module's URL. The test writes an order into it. The node
+ * that the order names counts its steps, which it recognizes by log messages and renames. After the ordered step, it
+ * overwrites the order with that step's name, and kills the victim.
  *
  * @module
  */
@@ -8,17 +12,22 @@ import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { sendSignal } from "../../../base/mod.ts";
 import { pidsInDirectory } from "../../kits/postgres/processes.ts";
 
+/** What is killed: PostgreSQL, the pgraft process, or both. */
 export type Victim = "the server" | "the agent" | "both";
 
-/** The content of the file. */
-export type KillOrder = {
+/** An order that has not been carried out yet. */
+interface PendingOrder {
+  /** The node's name, which identifies its log messages. */
   readonly name: string;
+  /** The node's data directory, which identifies its renames and its PostgreSQL processes. */
   readonly dataDir: string;
+  /** The number of the step to kill after, from 1. */
   readonly step: number;
   readonly victim: Victim;
-} | {
-  readonly killedAfter: string;
-};
+}
+
+/** The content of the shared file, unless it is empty: an order, or the step after which it was carried out. */
+export type KillOrder = PendingOrder | { readonly killedAfter: string };
 
 /** The renames by which a rewind and a clone change the data directory. */
 const RENAME = /\/pg(?:\.pgraft-old|\.rewinding)?$/;
@@ -30,37 +39,55 @@ const STEP_MESSAGES = new RegExp(
   "g",
 );
 
-const file = new URL(import.meta.url).searchParams.get("file");
+/** The steps seen since the order, as text, last changed. A step that is repeated counts once. */
 let counted = { order: "", steps: new Set<string>() };
 
-/** Counts a distinct step of the ordered node, and kills the victim once the ordered number is reached. */
-function countStep(file: string, what: string, isOwn: (node: { name: string; dataDir: string }) => boolean): void {
-  const text = existsSync(file) ? readFileSync(file, "utf8") : "";
-  const order: KillOrder | null = text === "" ? null : JSON.parse(text);
-  if (!order || !("dataDir" in order) || !isOwn(order)) return;
-
-  if (counted.order !== text) counted = { order: text, steps: new Set() };
-  if (counted.steps.add(what).size < order.step) return;
-
-  writeFileSync(file, JSON.stringify({ killedAfter: what }));
-  if (order.victim !== "the agent") { for (const pid of pidsInDirectory(order.dataDir)) sendSignal(pid, "SIGKILL"); }
-  if (order.victim !== "the server") sendSignal(Deno.pid, "SIGKILL");
+function killVictim({ victim, dataDir }: PendingOrder): void {
+  if (victim === "the server" || victim === "both") {
+    for (const pid of pidsInDirectory(dataDir)) sendSignal(pid, "SIGKILL");
+  }
+  if (victim === "the agent" || victim === "both") sendSignal(Deno.pid, "SIGKILL");
 }
 
-if (file !== null) {
-  const { stderr, rename } = Deno;
-  const write = stderr.write.bind(stderr);
-  stderr.write = (bytes) => {
+/** Counts a step if the order is for this node, and carries the order out once its number is reached. */
+function countStep(file: string, step: string, isForThisNode: (order: PendingOrder) => boolean): void {
+  const text = existsSync(file) ? readFileSync(file, "utf8") : "";
+  if (text === "") return;
+  const order: KillOrder = JSON.parse(text);
+  if ("killedAfter" in order || !isForThisNode(order)) return;
+
+  if (counted.order !== text) counted = { order: text, steps: new Set() };
+  counted.steps.add(step);
+  if (counted.steps.size < order.step) return;
+
+  writeFileSync(file, JSON.stringify({ killedAfter: step }));
+  killVictim(order);
+}
+
+/** Intercepts the log, which goes to stderr. */
+function countLoggedSteps(file: string): void {
+  const write = Deno.stderr.write.bind(Deno.stderr);
+  Deno.stderr.write = (bytes) => {
     const text = new TextDecoder().decode(bytes);
-    for (const [what] of text.matchAll(STEP_MESSAGES)) {
-      countStep(file, what, ({ name }) => text.includes(` ${name} postgresql: `));
+    for (const [step] of text.matchAll(STEP_MESSAGES)) {
+      countStep(file, step, ({ name }) => text.includes(` ${name} postgresql: `));
     }
     return write(bytes);
   };
+}
 
+/** Intercepts `Deno.rename()`. */
+function countRenames(file: string): void {
+  const { rename } = Deno;
   Reflect.set(Deno, "rename", async (from: string, to: string) => {
     await rename(from, to);
     const [name] = RENAME.exec(to) ?? [];
     if (name) countStep(file, `the rename to ${name}`, ({ dataDir }) => to.startsWith(dataDir));
   });
+}
+
+const orderFile = new URL(import.meta.url).searchParams.get("file");
+if (orderFile !== null) {
+  countLoggedSteps(orderFile);
+  countRenames(orderFile);
 }

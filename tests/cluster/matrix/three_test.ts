@@ -1,6 +1,10 @@
 /**
- * Combines every database state with every event on three nodes. Each cell enters the state, injects the event, and
- * checks that clients can still do what they could on a plain PostgreSQL.
+ * Combines every database state (such as 100 open subtransactions) with every event (such as a killed backend) on three
+ * nodes.
+ *
+ * `testCells()` defines a test with one step for each pair, or cell. A step enters the state and injects the event,
+ * first on a plain PostgreSQL and then on the cluster. It fails if clients of the cluster can afterwards do less than
+ * those of the plain server, or if an acknowledged row is lost.
  *
  * @module
  */
