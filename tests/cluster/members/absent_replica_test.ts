@@ -1,12 +1,15 @@
 /**
- * Tests that commands do not wait for a read replica. Each machine is a network namespace with its own shell: `run()`
- * runs a script there, and `retry()` repeats it until it succeeds.
+ * Tests that commands do not wait for a read replica, which is a standby that neither votes nor confirms commits.
+ *
+ * Each machine is a network namespace with its own shell: `run()` runs a script there and throws if it fails, and
+ * `retry()` repeats it until it succeeds. The steps share the primary (node1) and the replica (node2), and run in
+ * order.
  *
  * @module
  */
 import { assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import { MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
+import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
 
 const START = "systemctl enable --now pgraft";
@@ -26,47 +29,56 @@ const EVERYDAY_COMMANDS = [
   "token join",
 ];
 
+/** A firewall rule that keeps a machine from reaching any PostgreSQL, so that it cannot clone the primary. */
+const BLOCK_POSTGRES = `nft add table ip blocked
+  nft add chain ip blocked out '{ type filter hook output priority 0; }'
+  nft add rule ip blocked out tcp dport 5432 drop`;
+
+function readPreloadedLibraries(machine: DocMachine): Promise<string> {
+  return machine.run("pgraft ctl config show | grep preload || true");
+}
+
 Deno.test(
-  `a read replica does not block commands (${MACHINES_NEED})`,
+  `with an absent read replica (${MACHINES_NEED})`,
   { ignore: !canMakeNetworks() },
   (t) =>
     withMachines(async ({ add }) => {
-      const first = await add("10.0.0.1");
-      await first.run(`pgraft init --yes --address 10.0.0.1; ${START}`);
-      const [token] = present(/pgraft_join_\S+/.exec(await first.retry("pgraft ctl token join")), "a token");
+      const primary = await add("10.0.0.1");
+      await primary.run(`pgraft init --yes --address 10.0.0.1; ${START}`);
+      const [token] = present(/pgraft_join_\S+/.exec(await primary.retry("pgraft ctl token join")), "a token");
       const replica = await add("10.0.0.2");
       await replica.run(`pgraft init --join ${token} --replica`);
-      const listExtensions = (): Promise<string> => first.run("pgraft ctl database extension list -d app 2>&1");
 
-      await t.step("while it waits for its clone", async () => {
-        // The firewall rule keeps the replica from reaching the primary's PostgreSQL.
-        await replica.run(`nft add table ip blocked
-          nft add chain ip blocked out '{ type filter hook output priority 0; }'
-          nft add rule ip blocked out tcp dport 5432 drop
-          ${START}`);
-        await first.retry("pgraft ctl status | grep '^2 .*cloning'");
+      await t.step("extensions can be added while the replica waits for its clone", async () => {
+        await replica.run(`${BLOCK_POSTGRES}\n${START}`);
+        await primary.retry("pgraft ctl status | grep '^2 .*cloning'");
 
-        await first.run("pgraft ctl database warm app; pgraft ctl database extension add pg_trgm -d app");
+        // Warming a database adds pg_prewarm.
+        await primary.run("pgraft ctl database warm app; pgraft ctl database extension add pg_trgm -d app");
 
-        const listing = await listExtensions();
+        const listing = await primary.run("pgraft ctl database extension list -d app 2>&1");
         assertMatch(listing, /pg_prewarm[^]*pg_trgm/);
+        // The replica has no running PostgreSQL to ask, which must not show as a raw system error.
         assertNotMatch(listing, /ENOENT/);
       });
 
-      await t.step("when it is lost", async () => {
+      await t.step("everyday commands succeed after the replica's machine is lost", async () => {
         await replica[Symbol.asyncDispose]();
-        await first.retry("pgraft ctl status | grep 'node2 is unreachable'");
+        await primary.retry("pgraft ctl status | grep 'node2 is unreachable'");
 
-        for (const command of EVERYDAY_COMMANDS) await first.run(`pgraft ctl ${command}`);
+        for (const command of EVERYDAY_COMMANDS) await primary.run(`pgraft ctl ${command}`);
       });
 
-      await t.step("except for a new preloaded library, without which it could not start", async () => {
-        const readLibraries = (): Promise<string> => first.run("pgraft ctl config show | grep preload || true");
-        const before = await readLibraries();
+      await t.step("a new preloaded library is rejected, because the lost replica may lack it", async () => {
+        const librariesBefore = await readPreloadedLibraries(primary);
 
-        await assertRejects(() => first.run("pgraft ctl database extension add cube --preload --yes"), Error, "node2");
+        await assertRejects(
+          () => primary.run("pgraft ctl database extension add cube --preload --yes"),
+          Error,
+          "node2",
+        );
 
-        assertEquals(await readLibraries(), before);
+        assertEquals(await readPreloadedLibraries(primary), librariesBefore);
       });
     }),
 );

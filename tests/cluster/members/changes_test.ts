@@ -1,9 +1,14 @@
 /**
  * Tests adding and removing database nodes while clients write.
  *
+ * Each cluster starts with nodes 1 to 3. The `ledger` is a set of clients that insert rows, and record which were
+ * acknowledged. An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary of a later one, and
+ * `settled()` until all standbys stream. The steps of a test share its cluster, and run in order until one fails.
+ *
  * @module
  */
 import { assertEquals } from "@std/assert";
+import { present } from "../../../base/mod.ts";
 import {
   checkLedger,
   type Ledger,
@@ -13,13 +18,13 @@ import {
   type WireAddress,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
-import { assertLedgerIntact, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { assertLedgerIntact, CHANGE_TIMEOUT_MS, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { testSteps } from "../ordered_steps.ts";
 
-const CHANGE_TIMEOUT_MS = 90_000;
 /** Long enough for a new member to clone. */
 const MEMBERS_TIMEOUT_MS = 120_000;
 
-/** Runs a function under write load. The function may add to the clients' host list. */
+/** Runs a function under write load, and fails if an acknowledged row is lost. It may add to the clients' hosts. */
 async function underGrowingLoad(
   cluster: PgCluster,
   run: (ledger: Ledger, hosts: WireAddress[]) => Promise<void>,
@@ -33,6 +38,7 @@ async function underGrowingLoad(
   assertLedgerIntact(await checkLedger(cluster, ledger));
 }
 
+/** Adds a node to the cluster and to the clients' hosts, and waits until it streams. */
 async function addNode(cluster: PgCluster, hosts: WireAddress[], id: number): Promise<void> {
   const { port } = await cluster.add(id);
   hosts.push({ host: "127.0.0.1", port });
@@ -56,30 +62,41 @@ async function retire(cluster: PgCluster, node: PgNode): Promise<void> {
 Deno.test("replacing all three nodes one at a time loses no acknowledged row", () =>
   withPgCluster({}, (cluster) =>
     underGrowingLoad(cluster, async (ledger, hosts) => {
-      for (const original of [...cluster.nodes]) {
-        // Nodes 1 to 3 are replaced by nodes 4 to 6.
-        await addNode(cluster, hosts, original.id + 3);
-        await retire(cluster, original);
+      const replacements = [{ oldId: 1, newId: 4 }, { oldId: 2, newId: 5 }, { oldId: 3, newId: 6 }];
+
+      for (const { oldId, newId } of replacements) {
+        await addNode(cluster, hosts, newId);
+        await retire(cluster, cluster.node(oldId));
         await ledger.untilAcknowledged(ROWS);
       }
 
       assertEquals(cluster.nodes.map(({ id }) => id), [4, 5, 6]);
     })));
 
-Deno.test("a cluster that has grown to five nodes survives the loss of two", () =>
-  withPgCluster({}, (cluster) =>
+testSteps(
+  "a cluster that grows to five nodes",
+  {},
+  (cluster, step) =>
     underGrowingLoad(cluster, async (ledger, hosts) => {
-      await addNode(cluster, hosts, 4);
-      await addNode(cluster, hosts, 5);
-      assertEquals((await cluster.view()).sync?.required, 2);
+      await step("has two standbys confirm each commit", async () => {
+        await addNode(cluster, hosts, 4);
+        await addNode(cluster, hosts, 5);
 
-      const { primary, epoch } = await cluster.settled();
-      const [standby] = await cluster.standbys();
-      await Promise.all([primary.kill(), standby?.kill()]);
-      await cluster.untilWritable(epoch);
-      await ledger.untilAcknowledged(ROWS);
+        const { sync } = await cluster.view();
+        assertEquals(sync?.required, 2);
+      });
 
-      primary.restart();
-      standby?.restart();
-      await cluster.settled(MEMBERS_TIMEOUT_MS);
-    })));
+      await step("survives losing the primary and a standby at once", async () => {
+        const { primary, epoch } = await cluster.settled();
+        const standby = present((await cluster.standbys())[0], "a standby");
+
+        await Promise.all([primary.kill(), standby.kill()]);
+
+        await cluster.untilWritable(epoch);
+        await ledger.untilAcknowledged(ROWS);
+        primary.restart();
+        standby.restart();
+        await cluster.settled(MEMBERS_TIMEOUT_MS);
+      });
+    }),
+);

@@ -1,26 +1,46 @@
+/**
+ * Tests the names of nodes, which default to their host names and must be unique.
+ *
+ * Each machine is a network namespace with its own shell: `run()` runs a script there, and `retry()` repeats it until
+ * it succeeds. The steps share the machines and run in order.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
+import { orderedSteps } from "../ordered_steps.ts";
 
 const START = "systemctl enable --now pgraft";
 
-Deno.test(`of two hosts with the same host name, only the first to join gets it as its node name (${MACHINES_NEED})`, {
-  ignore: !canMakeNetworks(),
-}, () =>
-  withMachines(async ({ add }) => {
-    const first = await add("10.0.0.1");
-    const output = await first.run(`hostname db1; pgraft init --yes --address 10.0.0.1; ${START}`);
-    const tokens = output.match(/pgraft_join_\S+/g) ?? [];
+/** Prints how many lines of a node's configuration give it the name "debian". */
+const COUNT_DEBIAN_NAMES = "grep -cx 'name = debian' /etc/pgraft/pgraft.conf || true";
 
-    // Both machines are called "debian", as if made from one image. Neither has started when the second joins.
-    const clones = [await add("10.0.0.2"), await add("10.0.0.3")];
-    for (const [index, clone] of clones.entries()) {
-      await clone.run(`hostname debian; pgraft init --join ${tokens[index]}`);
-    }
+Deno.test(
+  `of two hosts that are both called debian (${MACHINES_NEED})`,
+  { ignore: !canMakeNetworks() },
+  (t) =>
+    withMachines(async ({ add }) => {
+      const step = orderedSteps(t);
+      const primary = await add("10.0.0.1");
+      const initOutput = await primary.run(`hostname db1; pgraft init --yes --address 10.0.0.1; ${START}`);
+      const [firstToken, secondToken] = initOutput.match(/pgraft_join_\S+/g) ?? [];
+      const first = await add("10.0.0.2");
+      const second = await add("10.0.0.3");
 
-    const matchCounts = clones.map((clone) => clone.run("grep -cx 'name = debian' /etc/pgraft/pgraft.conf || true"));
-    assertEquals(await Promise.all(matchCounts), ["1", "0"]);
+      await step("only the first to join gets that name, even before it has started", async () => {
+        await first.run(`hostname debian; pgraft init --join ${firstToken}`);
+        await second.run(`hostname debian; pgraft init --join ${secondToken}`);
 
-    for (const clone of clones) await clone.run(START);
-    await first.retry("pgraft ctl status | grep 'commits wait for debian or node3'");
-  }));
+        assertEquals(await first.run(COUNT_DEBIAN_NAMES), "1");
+        assertEquals(await second.run(COUNT_DEBIAN_NAMES), "0");
+      });
+
+      await step("the second is named after its node ID", async () => {
+        await first.run(START);
+        await second.run(START);
+
+        await primary.retry("pgraft ctl status | grep 'commits wait for debian or node3'");
+      });
+    }),
+);
