@@ -1,6 +1,13 @@
+/**
+ * Tests the statements that copy or delete a whole database's files without logging their contents in the WAL. A
+ * backup that such a statement could have corrupted must fail. The steps share one cluster and run in order.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
+import type { CliResult } from "../../kits/cli/cli_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   createTestRepository,
@@ -11,52 +18,65 @@ import {
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { createNodeDirectory, NO_SCHEDULED_VERIFY } from "./support.ts";
+
+/** Keeps a backup copying files for long enough to run statements meanwhile. */
+const SLOW_BACKUPS = { "backup-max-rate": "8MB" };
+const POSTGRES_15 = 150_000;
+
+/** Starts a full backup, runs the statements while it copies files, and returns the backup command's result. */
+async function backUpDuring(cluster: PgCluster, ...statements: string[]): Promise<CliResult> {
+  const backup = tryCtl(cluster, "backup create --full -t 200");
+  await untilBackups(cluster, "the backup is copying files", ({ jobs }) => JSON.stringify(jobs).includes("Copying"));
+  await onPrimary(cluster, ...statements);
+  return await backup;
+}
 
 Deno.test("database-level file operations never corrupt a backup silently", async (t) => {
   await using repository = await createTestRepository();
-  const flags = { ...repository.encryptedFlags, "backup-test-interval": "0", "backup-max-rate": "8MB" };
+  const flags = { ...repository.encryptedFlags, ...NO_SCHEDULED_VERIFY, ...SLOW_BACKUPS };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     const { primary } = await cluster.settled();
     await untilRestorable(cluster);
-
-    const space = join(repository.root, "space");
-    await Deno.mkdir(space);
-    await chownToNodeUser(space);
+    const tablespaceDir = await createNodeDirectory(join(repository.root, "space"));
     await onPrimary(
       cluster,
-      `create tablespace space location '${space}'`,
+      `create tablespace space location '${tablespaceDir}'`,
       "create database shop",
       "create database model",
     );
-
-    /** Starts a full backup, runs the statements while it copies files, and returns its result. */
-    const backUpDuring = async (...statements: string[]): ReturnType<typeof tryCtl> => {
-      const backup = tryCtl(cluster, "backup create --full -t 200");
-      await untilBackups(
-        cluster,
-        "the backup is copying files",
-        ({ jobs }) => JSON.stringify(jobs).includes("Copying"),
-      );
-      await onPrimary(cluster, ...statements);
-      return await backup;
-    };
+    // Before PostgreSQL 15, CREATE DATABASE always copies the template's files.
     const version = Number(await onPrimary(cluster, "show server_version_num"));
-    const copyTemplate = (name: string): string =>
-      `create database ${name} template model${version < 150_000 ? "" : " strategy file_copy"}`;
+    const byFileCopy = version < POSTGRES_15 ? "" : "strategy file_copy";
 
     await t.step("a backup fails if a database moves to another tablespace and back during it", async () => {
-      const moves = ["space", "pg_default"].map((name) => `alter database shop set tablespace ${name}`);
-      assertMatch((await backUpDuring(...moves)).err, /was moved to another tablespace/);
+      const { err } = await backUpDuring(
+        cluster,
+        "alter database shop set tablespace space",
+        "alter database shop set tablespace pg_default",
+      );
+
+      assertMatch(err, /was moved to another tablespace/);
     });
 
-    await t.step("a backup succeeds if a template is only copied during it", async () => {
-      const { code, err } = await backUpDuring(copyTemplate("first"), "create table other as select 1");
+    await t.step("a backup succeeds if a template is copied but stays unchanged during it", async () => {
+      const { code, err } = await backUpDuring(
+        cluster,
+        `create database first template model ${byFileCopy}`,
+        "create table other as select 1",
+      );
+
       assertEquals(code, 0, err);
     });
 
     await t.step("a backup fails if a template is copied and then dropped during it", async () => {
-      const { err } = await backUpDuring(copyTemplate("second"), "drop database model");
+      const { err } = await backUpDuring(
+        cluster,
+        `create database second template model ${byFileCopy}`,
+        "drop database model",
+      );
+
       assertMatch(err, /template, and then changed or dropped/);
     });
 
@@ -65,9 +85,10 @@ Deno.test("database-level file operations never corrupt a backup silently", asyn
       await onPrimary(cluster, "update pg_database set datconnlimit = -2 where datname = 'shop'");
       await untilRestorable(cluster);
 
-      await using preview = startWithNodeFlags(flagsOfNode(primary), "pgraft restore --preview --to latest");
-      await until(() => /psql -h/.exec(preview.output()), { what: "the preview is open", timeoutMs: BACKUP_WAIT_MS });
-      assertMatch(preview.output(), /Warning: DROP DATABASE was in progress for shop/);
+      await using restore = startWithNodeFlags(flagsOfNode(primary), "pgraft restore --preview --to latest");
+      await until(() => /psql -h/.exec(restore.output()), { what: "the preview is open", timeoutMs: BACKUP_WAIT_MS });
+
+      assertMatch(restore.output(), /Warning: DROP DATABASE was in progress for shop/);
     });
   });
 });

@@ -1,12 +1,15 @@
 /**
- * Tests what the archive does when a new primary lacks part of its history: after `recover` on a lagging node, or after
- * a freshly cloned node is promoted.
+ * Tests what happens to the archive when a new primary lacks part of its history. The steps of each test run in order.
+ *
+ * - An archive is one cluster's backups and WAL within the repository. Its catalog has one entry for each backup.
+ * - `pgraft recover` makes a surviving node a cluster of its own after the others are lost.
+ * - The backlog is a directory in which a node saves WAL that is not uploaded yet, and that a re-clone would delete.
  *
  * @module
  */
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
-import { listNames, present } from "../../../base/mod.ts";
+import { listNames } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { BACKLOG_DIRECTORY } from "../../../server/platform/state/data_directory.ts";
@@ -27,140 +30,189 @@ import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/
 import { completeMemberTask } from "../../kits/postgres/scenario_kit.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
+import { firstStandby, killAtOnce, NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
 
-/** Kills all nodes but the survivor, which is already down. Returns the `recover` command for it. */
-async function loseOthers(cluster: PgCluster, survivor: PgNode): Promise<string> {
+/** Kills all nodes but the survivor, and returns the `recover` command that names them as lost. */
+async function loseAllBut(cluster: PgCluster, survivor: PgNode): Promise<string> {
   const lost = cluster.nodes.filter((node) => node !== survivor);
-  for (const { agent } of lost) agent.freeze();
-  await Promise.all(lost.map((node) => node.kill()));
+  await killAtOnce(lost);
   return `recover --lost ${lost.map(({ id }) => id)}`;
 }
 
-/** Runs `ctl backup ARGS` on the primary. Works while other nodes are down. */
-async function backupCtl(cluster: PgCluster, args: string): Promise<void> {
+/** Runs `ctl backup ARGS` on the primary, and asserts success. Works while other nodes are down. */
+async function backupCtlOnPrimary(cluster: PgCluster, args: string): Promise<void> {
   const api = ctlSocketOf(cluster, (await cluster.untilWritable()).primary.id);
   const { code, err } = await runMain(["ctl", "--api", api, "backup", ...args.split(" "), "-t", "240"]);
   assertEquals(code, 0, err);
 }
 
-/** Asserts that the cluster has started a new archive without the table `late`, and left the old one intact. */
-async function assertNewArchive(cluster: PgCluster, { path }: TestRepository, before: BackupsJson): Promise<void> {
-  const { archive, backups, warnings } = await untilRestorable(cluster);
-  assertNotEquals(archive?.id, before.archive?.id);
-  assertEquals([archive?.gaps, warnings, backups.map(({ parent }) => parent)], [[], [], [null]]);
-  assertEquals(await listNames(join(path, `${before.archive?.id}/catalog`)), before.backups.map(({ id }) => id));
-  assertEquals(await onPrimary(cluster, "select to_regclass('late') is null"), "t");
-  await backupCtl(cluster, "verify");
+/** Runs the steps for a recovered survivor, which has missed the table `late` in the archive that `old` lists. */
+async function runNewArchiveSteps(
+  t: Deno.TestContext,
+  cluster: PgCluster,
+  repository: TestRepository,
+  old: BackupsJson,
+): Promise<void> {
+  await step(t, "the survivor starts a new archive with a full backup", async () => {
+    const { archive, backups, warnings } = await untilRestorable(cluster);
+
+    assertNotEquals(archive?.id, old.archive?.id);
+    assertEquals(archive?.gaps, []);
+    assertEquals(warnings, []);
+    // Only an incremental backup has a parent.
+    assertEquals(backups.map(({ parent }) => parent), [null]);
+  });
+
+  await step(t, "the old archive keeps its backups", async () => {
+    const catalog = await listNames(join(repository.path, `${old.archive?.id}/catalog`));
+
+    assertEquals(catalog, old.backups.map(({ id }) => id));
+  });
+
+  await step(t, "the survivor lacks the commit that it has missed", async () => {
+    assertEquals(await onPrimary(cluster, "select to_regclass('late') is null"), "t");
+  });
+
+  await step(t, "the new archive passes a test restore", () => backupCtlOnPrimary(cluster, "verify"));
 }
 
-Deno.test("after recover, backups that the survivor missed stay in the old archive", async () => {
+Deno.test("recover on a survivor that has missed backups", async (t) => {
   await using repository = await createTestRepository();
-  await withPgCluster({ flags: { ...repository.flags, "backup-test-interval": "0" } }, async (cluster) => {
-    const [first] = (await untilRestorable(cluster)).backups;
-    const survivor = present((await cluster.standbys())[0], "a standby");
-    const command = await localCommandOf(survivor.agent);
+  await withPgCluster({ flags: { ...repository.flags, ...NO_SCHEDULED_VERIFY } }, async (cluster) => {
+    const [firstBackup] = (await untilRestorable(cluster)).backups;
+    const survivor = await firstStandby(cluster);
+    const runOnSurvivor = await localCommandOf(survivor.agent);
 
     // While the survivor is down, the others replace the only backup that it knows.
     await survivor.kill();
     await onPrimary(cluster, "create table late as select 1");
-    await backupCtl(cluster, "create missed --full --keep");
-    await backupCtl(cluster, `delete ${first?.id} --yes`);
-    const catalog = join(repository.path, `${(await untilRestorable(cluster)).archive?.id}/catalog`);
-    await until(async () => assertEquals((await listNames(catalog)).length, 1) ?? true, {
+    await backupCtlOnPrimary(cluster, "create missed --full --keep");
+    await backupCtlOnPrimary(cluster, `delete ${firstBackup?.id} --yes`);
+    const catalog = join(repository.path, await restorableArchiveId(cluster), "catalog");
+    await until(async () => assertEquals((await listNames(catalog)).length, 1), {
       what: "the deleted backup leaves the catalog",
     });
-    const before = await untilRestorable(cluster);
+    const old = await untilRestorable(cluster);
+    const recover = await loseAllBut(cluster, survivor);
 
-    const recovery = await command(`${await loseOthers(cluster, survivor)} --skip-archive`);
-    assertEquals(recovery.code, 0, recovery.text);
+    await step(t, "recover --skip-archive succeeds", async () => {
+      const { code, text } = await runOnSurvivor(`${recover} --skip-archive`);
+
+      assertEquals(code, 0, text);
+    });
+
     survivor.restart();
-
-    await assertNewArchive(cluster, repository, before);
+    await runNewArchiveSteps(t, cluster, repository, old);
   });
 });
 
-Deno.test("recover refuses when an archive unknown to the survivor exists, even without its key", async () => {
+/**
+ * Lets a cluster with a blocked repository start its archive only after `survivor` is down. The archive starts once
+ * every node can use the repository, so an invalid key file on the primary holds it back.
+ */
+async function startArchiveWithout(survivor: PgNode, cluster: PgCluster, repository: TestRepository): Promise<void> {
+  const { primary } = await cluster.settled();
+  const keyFile = join(primary.agent.directory, BACKUP_KEYS_FILE);
+  await Deno.writeTextFile(keyFile, "no key");
+  await untilBackups(
+    cluster,
+    "the primary reports its invalid key",
+    ({ health }) => BACKUP.invalidKey.test(`${health?.problems}`),
+  );
+  await repository.setBlocked(false);
+  await untilBackups(cluster, "only that problem is left", ({ health }) => health?.problems.length === 1);
+
+  await survivor.kill();
+  await Deno.remove(keyFile);
+  await untilRestorable(cluster);
+}
+
+Deno.test("recover on a survivor that knows neither the archive nor its key", async (t) => {
   await using repository = await createTestRepository();
   await repository.setBlocked(true);
-  await withPgCluster({ flags: { ...repository.flags, "backup-test-interval": "0" } }, async (cluster) => {
-    const survivor = present((await cluster.standbys())[0], "a standby");
-    const command = await localCommandOf(survivor.agent);
-    const keysOf = ({ agent }: PgNode): string => join(agent.directory, BACKUP_KEYS_FILE);
-    const { primary } = await cluster.settled();
-
-    // The archive starts once every node can use the repository. An invalid key on the primary delays that until
-    // the survivor is down.
-    await Deno.writeTextFile(keysOf(primary), "no key");
-    await untilBackups(
-      cluster,
-      "the primary reports its invalid key",
-      ({ health }) => BACKUP.invalidKey.test(`${health?.problems}`),
-    );
-    await repository.setBlocked(false);
-    await untilBackups(cluster, "the others have reported", ({ health }) => health?.problems.length === 1);
-
-    await survivor.kill();
-    await Deno.remove(keysOf(primary));
-    await untilRestorable(cluster);
+  await withPgCluster({ flags: { ...repository.flags, ...NO_SCHEDULED_VERIFY } }, async (cluster) => {
+    const survivor = await firstStandby(cluster);
+    const runOnSurvivor = await localCommandOf(survivor.agent);
+    await startArchiveWithout(survivor, cluster, repository);
     await onPrimary(cluster, "create table late as select 1");
-    const before = await untilRestorable(cluster);
+    const old = await untilRestorable(cluster);
+    const recover = await loseAllBut(cluster, survivor);
 
-    const line = await loseOthers(cluster, survivor);
-    const refused = await command(line);
-    assertMatch(refused.text, ARCHIVE.continuedIn(before.archive?.id));
+    await step(t, "recover refuses, naming the archive", async () => {
+      const { text } = await runOnSurvivor(recover);
 
-    const recovery = await command(`${line} --skip-archive`);
-    assertEquals(recovery.code, 0, recovery.text);
+      assertMatch(text, ARCHIVE.continuedIn(old.archive?.id));
+    });
+
+    await step(t, "recover --skip-archive succeeds", async () => {
+      const { code, text } = await runOnSurvivor(`${recover} --skip-archive`);
+
+      assertEquals(code, 0, text);
+    });
+
     survivor.restart();
-
-    await assertNewArchive(cluster, repository, before);
+    await runNewArchiveSteps(t, cluster, repository, old);
   });
 });
 
-Deno.test("WAL written before the primary was cloned", async (t) => {
+async function recloneStandby(cluster: PgCluster): Promise<void> {
+  await completeMemberTask(cluster, await firstStandby(cluster), "reinit");
+}
+
+/** Blocks the repository, writes WAL, and promotes a fresh clone, whose `pg_wal` therefore lacks that WAL. */
+async function promoteFreshClone(cluster: PgCluster, repository: TestRepository): Promise<void> {
+  await repository.setBlocked(true);
+  await finishSegments(cluster, 2);
+  await recloneStandby(cluster);
+  await runCtl(cluster, "switchover --yes");
+  await cluster.settled();
+}
+
+/** Makes every backlog empty and read-only, so that no node can save a segment. */
+async function disableBacklogs(cluster: PgCluster): Promise<void> {
+  for (const { agent } of cluster.nodes) {
+    const backlog = join(agent.directory, BACKLOG_DIRECTORY);
+    await Deno.mkdir(backlog, { recursive: true });
+    await until(async () => assertEquals(await listNames(backlog), []), { what: "the backlog is empty" });
+    await Deno.chmod(backlog, 0o555);
+  }
+}
+
+Deno.test("unarchived WAL from before the primary was cloned", async (t) => {
   await using repository = await createTestRepository();
-  const flags = { ...repository.flags, "backup-test-interval": "0" };
+  const flags = { ...repository.flags, ...NO_SCHEDULED_VERIFY };
   await withPgCluster({ flags, size: 2, witness: true }, async (cluster) => {
     await untilRestorable(cluster);
 
-    const cloneStandby = async (): Promise<void> =>
-      await completeMemberTask(cluster, present((await cluster.standbys())[0], "a standby"), "reinit");
-    const promoteClone = async (): Promise<void> => {
-      await repository.setBlocked(true);
-      await finishSegments(cluster, 2);
-      await cloneStandby();
-      await runCtl(cluster, "switchover --yes");
-      await cluster.settled();
-    };
+    await t.step("is archived from a backlog if both nodes were re-cloned", async () => {
+      await promoteFreshClone(cluster, repository);
+      await recloneStandby(cluster);
 
-    await t.step("is archived even if both nodes were re-cloned in quick succession", async () => {
-      await promoteClone();
-      await cloneStandby();
       await repository.setBlocked(false);
+
       assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
     });
 
-    // Make the backlogs read-only, so that no node can save a segment from here on.
-    for (const { agent } of cluster.nodes) {
-      const backlog = join(agent.directory, BACKLOG_DIRECTORY);
-      await Deno.mkdir(backlog, { recursive: true });
-      await until(async () => assertEquals(await listNames(backlog), []) ?? true, { what: "the backlog is empty" });
-      await Deno.chmod(backlog, 0o555);
-    }
+    await disableBacklogs(cluster);
 
-    await t.step("is fetched from the other node", async () => {
-      await promoteClone();
+    await t.step("is fetched from the other node if no backlog has it", async () => {
+      await promoteFreshClone(cluster, repository);
+
       await repository.setBlocked(false);
+
       assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
       await runBackupCtl(cluster, "verify");
     });
 
-    await t.step("is reported as missing if no node has it, and a new backup follows", async () => {
-      await promoteClone();
-      await cloneStandby();
+    await t.step("leaves a gap that a new backup follows if no node has it", async () => {
+      await promoteFreshClone(cluster, repository);
+      await recloneStandby(cluster);
+
       await repository.setBlocked(false);
+
       const { archive, backups } = await untilRestorable(cluster);
-      assertEquals([archive?.gaps.length, backups.map((backup) => backup.has_complete_wal)], [1, [false, true]]);
+      assertEquals(archive?.gaps.length, 1);
+      assertEquals(backups.map((backup) => backup.has_complete_wal), [false, true]);
     });
   });
 });

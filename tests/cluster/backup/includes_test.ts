@@ -1,39 +1,46 @@
+/**
+ * Tests a postgresql.conf that includes files outside the data directory, which a backup does not contain.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import {
-  createTestRepository,
-  onPrimary,
-  runBackupCtl,
-  runWithNodeFlags,
-  untilRestorable,
-} from "../../kits/postgres/backup_kit.ts";
-import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { createTestRepository, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { NO_SCHEDULED_VERIFY, step, withRestoreOutput } from "./support.ts";
 
-Deno.test("a restore succeeds without the external files that postgresql.conf includes", async () => {
+/** Makes the primary's postgresql.conf include `memory.conf` from a directory that is deleted with the cluster. */
+async function includeExternalFiles(cluster: PgCluster): Promise<void> {
+  const externalDir = join(cluster.root, "tuning");
+  const { primary } = await cluster.settled();
+  await Deno.mkdir(externalDir);
+  await Deno.writeTextFile(join(externalDir, "memory.conf"), "work_mem = 7MB\n");
+
+  const configFile = join(primary.dataDir, "postgresql.conf");
+  const includes = `include '${externalDir}/memory.conf'\ninclude_dir = '${externalDir}' # all\n`;
+  await Deno.writeTextFile(configFile, includes + await Deno.readTextFile(configFile));
+}
+
+Deno.test("a backup whose postgresql.conf includes external files", async (t) => {
   await using repository = await createTestRepository();
-  const options = { size: 1, flags: { ...repository.encryptedFlags, "backup-test-interval": "0" } };
-  await withPgCluster(options, async (cluster) => {
-    const { dataDir } = (await cluster.settled()).primary;
-    const [file, outside] = [join(dataDir, "postgresql.conf"), join(cluster.root, "tuning")];
-    await Deno.mkdir(outside);
-    await Deno.writeTextFile(join(outside, "memory.conf"), "work_mem = 7MB\n");
-    const lines = `include '${outside}/memory.conf'\ninclude_dir = '${outside}' # all\n`;
-    await Deno.writeTextFile(file, lines + await Deno.readTextFile(file));
+  const options = { size: 1, flags: { ...repository.encryptedFlags, ...NO_SCHEDULED_VERIFY } };
 
+  await withPgCluster(options, async (cluster) => {
+    await includeExternalFiles(cluster);
     await onPrimary(cluster, "create table notes as select 'kept'");
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "create");
-    await runBackupCtl(cluster, "verify");
+
+    await step(t, "passes backup verify", () => runBackupCtl(cluster, "verify"));
   });
 
-  // The included files were deleted with the first cluster.
-  let restoreOutput = "";
-  const beforeStart = async (flags: readonly string[]): Promise<void> => {
-    restoreOutput = await runWithNodeFlags(flags, "pgraft restore --to latest");
-  };
+  await withRestoreOutput(options, "pgraft restore --to latest", async (restored, restoreOutput) => {
+    await step(t, "is restored although those files no longer exist", async () => {
+      assertEquals(await onPrimary(restored, "table notes"), "kept");
+    });
 
-  await withPgCluster({ ...options, beforeStart, settle: false }, async (restored) => {
-    assertEquals(await onPrimary(restored, "table notes"), "kept");
-    assertMatch(restoreOutput, /Warning: postgresql.conf includes .*memory.conf/);
+    await step(t, "makes the restore warn of the missing file", () => {
+      assertMatch(restoreOutput, /Warning: postgresql.conf includes .*memory.conf/);
+    });
   });
 });

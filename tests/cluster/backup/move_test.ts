@@ -1,16 +1,20 @@
 /**
- * Tests moving an archive to another location, with the commands of docs/operate/backup-copies.md. The steps commit
+ * Tests moving an archive, a cluster's backups and WAL, to another repository. As docs/operate/backup-copies.md says,
+ * the operator copies the files with rclone and then switches the cluster over. The cluster audits the copy for missing
+ * objects, and marks the old location as ended.
+ *
+ * The steps run in order: the archive moves from `first` to `second`, back to `first`, and on to `third`. They commit
  * words to the table `notes`, so that a restore shows which WAL it had.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
-import { listNames, present } from "../../../base/mod.ts";
+import { listNames } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
-import { chownToNodeUser, runAsNodeUser } from "../../kits/nodes/mod.ts";
+import { runAsNodeUser } from "../../kits/nodes/mod.ts";
 import {
   createTestRepository,
   finishSegments,
@@ -20,19 +24,25 @@ import {
   runWithNodeFlags,
   untilBackups,
   untilRestorable,
-  withPreview,
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { REPOSITORY } from "../../wording/patterns/repository.ts";
+import {
+  createNodeDirectory,
+  EXIT_FAILURE,
+  NO_SCHEDULED_VERIFY,
+  queryPreview,
+  restorableArchiveId,
+  step,
+} from "./support.ts";
 
-const NOTES = "select string_agg(word, ' ') from notes";
+const ARCHIVE_HAS_MOVED = /stopped writing to this archive .*--allow-short/;
 
 async function copyAsInGuide(block: string, from: string, to: string): Promise<void> {
-  await Deno.mkdir(to, { recursive: true });
-  await chownToNodeUser(to);
+  await createNodeDirectory(to, { recursive: true });
   const replacements = {
     "sudo -u postgres": "RCLONE_CONFIG=/dev/null",
     "/mnt/backups/shop": from,
@@ -41,7 +51,7 @@ async function copyAsInGuide(block: string, from: string, to: string): Promise<v
   await runAsNodeUser("sh", "-ec", docBlock(block, replacements));
 }
 
-function copy(from: string, to: string): Promise<void> {
+function copyRepository(from: string, to: string): Promise<void> {
   return copyAsInGuide("docs/operate/backup-copies.md#move-copy", from, to);
 }
 
@@ -51,14 +61,20 @@ async function switchTo(cluster: PgCluster, path: string): Promise<void> {
 }
 
 /** Commits a word, and waits until it is archived. */
-async function commitNote(cluster: PgCluster, word: string): Promise<BackupsJson> {
+async function commitWord(cluster: PgCluster, word: string): Promise<BackupsJson> {
   await onPrimary(cluster, `insert into notes values ('${word}')`);
   return await untilRestorable(cluster);
 }
 
-function restoredNotes(cluster: PgCluster, options: string): Promise<unknown> {
-  const line = `pgraft restore --preview ${options}`;
-  return withPreview(cluster.node(1), line, async (session) => (await session.query(NOTES)).rows[0]?.[0]);
+function restoreWords(cluster: PgCluster, restoreFlags: string): Promise<unknown> {
+  const sql = "select string_agg(word, ' ') from notes";
+  return queryPreview(cluster.node(1), `pgraft restore --preview ${restoreFlags}`, sql);
+}
+
+/** Asserts that a restore to the latest state from `path` fails, and returns its output. */
+function refusalToRestoreFrom(cluster: PgCluster, path: string): Promise<string> {
+  const command = `pgraft restore --preview --to latest --repository ${path}`;
+  return runWithNodeFlags(flagsOfNode(cluster.node(1)), command, EXIT_FAILURE);
 }
 
 /** Asserts that the archive is now at `path`, and waits until its contents have been audited. */
@@ -68,126 +84,156 @@ async function untilAudited(cluster: PgCluster, path: string): Promise<BackupsJs
   return await untilBackups(cluster, "the copy is audited", ({ archive }) => archive?.audited_at_ms);
 }
 
-async function repairsRecentWal(cluster: PgCluster, from: string, to: string): Promise<void> {
-  const before = await commitNote(cluster, "copied");
-  await copy(from, to);
-  await commitNote(cluster, "between");
-
-  await switchTo(cluster, to);
-
-  const { archive, backups } = await untilAudited(cluster, to);
-  assertEquals([archive?.id, backups], [before.archive?.id, before.backups]);
-  assertEquals((await commitNote(cluster, "moved")).health?.problems, []);
-  assertEquals(await restoredNotes(cluster, `--to latest --repository ${to}`), "copied between moved");
-}
-
-async function refusesLatestFromOldLocation(cluster: PgCluster, old: string): Promise<void> {
-  const line = `pgraft restore --preview --to latest --repository ${old}`;
-  assertMatch(
-    await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1),
-    /stopped writing to this archive .*--allow-short/,
-  );
-}
-
-async function reportsWhatAnOldCopyLacks(cluster: PgCluster, from: string, to: string): Promise<void> {
-  await copy(from, to);
-  const { archive: before } = await commitNote(cluster, "late");
-  await runBackupCtl(cluster, "create between");
-
-  // Each new primary commits a claim, so the copy lacks several.
-  for (let round = 0; round < 2; round++) {
-    await runCtl(cluster, "switchover --yes");
-    await cluster.settled();
-    await finishSegments(cluster, 1);
-    await untilRestorable(cluster);
-  }
-
-  await switchTo(cluster, to);
-  const { archive, health, warnings } = await untilAudited(cluster, to);
-  assertEquals(archive?.id, before?.id);
-  assertMatch([...health?.problems ?? [], ...warnings].join(), /is missing/);
-
-  await copyAsInGuide("docs/operate/backup-copies.md#move-rest", from, to);
+async function switchOverAndArchive(cluster: PgCluster): Promise<void> {
+  await runCtl(cluster, "switchover --yes");
+  await cluster.settled();
+  await finishSegments(cluster, 1);
   await untilRestorable(cluster);
-  await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backup-copies.md#move-verify"));
-
-  const after = await commitNote(cluster, "back");
-  assertEquals([after.health?.problems, after.warnings, after.backups.filter(({ damage }) => damage)], [[], [], []]);
-  assertEquals(await restoredNotes(cluster, `--to between --repository ${to}`), "copied between moved late");
-  assertEquals(await restoredNotes(cluster, `--to latest --repository ${to}`), "copied between moved late back");
 }
 
-async function refusesEmptyMountPoint(cluster: PgCluster, path: string): Promise<void> {
-  const { archive: before } = await untilRestorable(cluster);
+/** Moves to a copy that lacks only the most recent WAL. */
+async function runFreshCopySteps(t: Deno.TestContext, cluster: PgCluster, from: string, to: string): Promise<void> {
+  const before = await commitWord(cluster, "copied");
+  await copyRepository(from, to);
+  await commitWord(cluster, "between");
 
-  await Deno.rename(path, `${path}.unmounted`);
-  await Deno.mkdir(path);
-  await chownToNodeUser(path);
+  await step(t, "the archive continues at the new location with the same backups", async () => {
+    await switchTo(cluster, to);
 
-  await untilBackups(
-    cluster,
-    "both nodes report the empty directory",
-    ({ health }) =>
-      health?.problems.filter((text) => /^node\d/.test(text) && REPOSITORY.markerLost.test(text)).length === 2,
-  );
-  assertEquals((await listNames(path)).filter((name) => name !== ".drafts"), []);
+    const { archive, backups } = await untilAudited(cluster, to);
+    assertEquals(archive?.id, before.archive?.id);
+    assertEquals(backups, before.backups);
+  });
 
-  await Deno.remove(path, { recursive: true });
-  await Deno.rename(`${path}.unmounted`, path);
-  assertEquals((await untilRestorable(cluster)).archive?.id, before?.id);
+  await step(t, "the WAL from between the copy and the switch is uploaded again", async () => {
+    const { health } = await commitWord(cluster, "moved");
+
+    assertEquals(health?.problems, []);
+    assertEquals(await restoreWords(cluster, `--to latest --repository ${to}`), [["copied between moved"]]);
+  });
+
+  await step(t, "a restore to latest from the old location is refused", async () => {
+    assertMatch(await refusalToRestoreFrom(cluster, from), ARCHIVE_HAS_MOVED);
+  });
 }
 
-async function beginsBesideIncompleteCopy(cluster: PgCluster, from: string, to: string): Promise<void> {
-  const { id } = present((await untilRestorable(cluster)).archive, "an archive");
-  await copy(from, to);
-  await Deno.remove(join(to, id, "wal"), { recursive: true });
-  // Without WAL, no backup in the copy is restorable.
-  await switchTo(cluster, to);
+/** Moves to a copy that lacks the word "late", the backup `between`, and what two new primaries have written. */
+async function runOutdatedCopySteps(t: Deno.TestContext, cluster: PgCluster, from: string, to: string): Promise<void> {
+  await copyRepository(from, to);
+  const before = await commitWord(cluster, "late");
+  await runBackupCtl(cluster, "create between");
+  await switchOverAndArchive(cluster);
+  await switchOverAndArchive(cluster);
 
-  const { archive, backups } = await untilRestorable(cluster);
-  assertNotEquals(archive?.id, id);
-  assert(archive?.repository === to && backups.length === 1);
-  assertEquals((await listNames(join(to, id, "base"))).sort(), (await listNames(join(from, id, "base"))).sort());
+  await step(t, "objects that an outdated copy lacks are reported", async () => {
+    await switchTo(cluster, to);
+
+    const { archive, health, warnings } = await untilAudited(cluster, to);
+    assertEquals(archive?.id, before.archive?.id);
+    assertMatch(`${health?.problems} ${warnings}`, /is missing/);
+  });
+
+  await step(t, "copying the rest clears the reports", async () => {
+    await copyAsInGuide("docs/operate/backup-copies.md#move-rest", from, to);
+    await untilRestorable(cluster);
+    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backup-copies.md#move-verify"));
+
+    const { health, warnings, backups } = await commitWord(cluster, "back");
+    assertEquals(health?.problems, []);
+    assertEquals(warnings, []);
+    assertEquals(backups.filter(({ damage }) => damage), []);
+  });
+
+  await step(t, "the backup that the copy lacked can be restored", async () => {
+    assertEquals(await restoreWords(cluster, `--to between --repository ${to}`), [["copied between moved late"]]);
+  });
+
+  await step(t, "a restore to latest has every commit from both moves", async () => {
+    assertEquals(await restoreWords(cluster, `--to latest --repository ${to}`), [["copied between moved late back"]]);
+  });
+
+  await step(t, "after moving back, a restore to latest from the second location is refused", async () => {
+    assertMatch(await refusalToRestoreFrom(cluster, from), ARCHIVE_HAS_MOVED);
+  });
+}
+
+/** Replaces the repository with an empty directory, as when its disk is unmounted, and puts it back. */
+async function runUnmountSteps(t: Deno.TestContext, cluster: PgCluster, path: string): Promise<void> {
+  const archiveId = await restorableArchiveId(cluster);
+
+  await step(t, "both nodes report an empty mount point at the new location", async () => {
+    await Deno.rename(path, `${path}.unmounted`);
+    await createNodeDirectory(path);
+
+    await untilBackups(cluster, "both nodes report the empty directory", ({ health }) => {
+      const reports = health?.problems.filter((text) => /^node\d/.test(text) && REPOSITORY.markerLost.test(text));
+      return reports?.length === 2;
+    });
+  });
+
+  await step(t, "no object is written to the empty mount point", async () => {
+    // `.drafts` is for unfinished uploads.
+    assertEquals((await listNames(path)).filter((name) => name !== ".drafts"), []);
+  });
+
+  await step(t, "the same archive continues once the disk is back", async () => {
+    await Deno.remove(path, { recursive: true });
+    await Deno.rename(`${path}.unmounted`, path);
+
+    assertEquals(await restorableArchiveId(cluster), archiveId);
+  });
+}
+
+/** Moves to a copy without WAL, in which no backup is restorable. */
+async function runUselessCopySteps(t: Deno.TestContext, cluster: PgCluster, from: string, to: string): Promise<void> {
+  const oldArchiveId = await restorableArchiveId(cluster);
+  await copyRepository(from, to);
+  await Deno.remove(join(to, oldArchiveId, "wal"), { recursive: true });
+
+  await step(t, "a copy without a restorable backup gets a new archive", async () => {
+    await switchTo(cluster, to);
+
+    const { archive, backups } = await untilRestorable(cluster);
+    assertNotEquals(archive?.id, oldArchiveId);
+    assertEquals(archive?.repository, to);
+    assertEquals(backups.length, 1);
+  });
+
+  await step(t, "the copied backups are left alone beside the new archive", async () => {
+    const copiedBackups = await listNames(join(to, oldArchiveId, "base"));
+    const originalBackups = await listNames(join(from, oldArchiveId, "base"));
+
+    assertEquals(copiedBackups.toSorted(), originalBackups.toSorted());
+  });
 }
 
 Deno.test(needing("the archive moves to a copy of its repository", "rclone"), async (t) => {
   await using repository = await createTestRepository();
-  const [first, second, third] = [repository.path, join(repository.root, "second"), join(repository.root, "third")];
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
+  const first = repository.path;
+  const second = join(repository.root, "second");
+  const third = join(repository.root, "third");
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
   await withPgCluster({ size: 2, flags }, async (cluster) => {
     await onPrimary(cluster, "create table notes (word text)");
-    await runSteps(t, cluster, [
-      [
-        "the location is recorded, and the WAL since the copy is uploaded again",
-        () => repairsRecentWal(cluster, first, second),
-      ],
-      ["a restore to latest from the old location is refused", () => refusesLatestFromOldLocation(cluster, first)],
-      [
-        "objects missing from an outdated copy are reported until they are copied too",
-        () => reportsWhatAnOldCopyLacks(cluster, second, first),
-      ],
-      [
-        "after moving back, a restore to latest from the second location is refused",
-        () => refusesLatestFromOldLocation(cluster, second),
-      ],
-      ["nothing is written to an empty mount point at the new location", () => refusesEmptyMountPoint(cluster, first)],
-      [
-        "a copy without a restorable backup gets a new archive",
-        () => beginsBesideIncompleteCopy(cluster, first, third),
-      ],
-    ]);
+
+    await runFreshCopySteps(t, cluster, first, second);
+    await runOutdatedCopySteps(t, cluster, second, first);
+    await runUnmountSteps(t, cluster, first);
+    await runUselessCopySteps(t, cluster, first, third);
   });
 });
 
 Deno.test(needing("a move warns if the old location cannot be marked as ended", "rclone"), async () => {
   await using repository = await createTestRepository();
-  const to = join(repository.root, "second");
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
+  const newLocation = join(repository.root, "second");
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     await untilRestorable(cluster);
-    await copy(repository.path, to);
-
+    await copyRepository(repository.path, newLocation);
     await repository.setBlocked(true);
-    assertMatch(await runCtl(cluster, `backup setup ${to} --yes`), /could not be marked as ended/);
+
+    const output = await runCtl(cluster, `backup setup ${newLocation} --yes`);
+
+    assertMatch(output, /could not be marked as ended/);
   });
 });

@@ -1,14 +1,17 @@
 /**
- * Tests off-site copies of a repository, made with the rclone command of docs/operate/backup-copies.md while a ledger
- * keeps writing.
+ * Tests off-site copies of a repository, made with the rclone command of docs/operate/backup-copies.md. A restore from
+ * a copy must either have every commit up to the time that it prints, or refuse and say what is missing.
+ *
+ * The steps run in order, and each updates the same copy. Meanwhile a ledger keeps inserting numbered rows, and
+ * remembers when each was acknowledged. `--allow-short` lets a restore end where the usable WAL does.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertGreater, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { chownToNodeUser, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
+import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   createTestRepository,
@@ -22,181 +25,214 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type Ledger, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
-import { connectPostgres } from "../../kits/postgres/wire.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { connectPostgres, type WireConnection } from "../../kits/postgres/wire.ts";
 import { needing } from "../../kits/programs.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-
-const OFFERS_ALLOW_SHORT = /--allow-short/;
+import { createNodeDirectory, NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
 
 /** A date is truncated to the millisecond, and the ledger's clock is read separately. */
 const CLOCK_SLACK_MS = 5;
+/** Options that make rclone give up after one megabyte. */
+const INTERRUPTED = "RCLONE_MAX_TRANSFER=1M RCLONE_RETRIES=1";
+/** Options that make rclone slow enough for the repository to change while it copies. */
+const SLOW = "RCLONE_BWLIMIT=2M RCLONE_CHECKERS=1 RCLONE_TRANSFERS=1 RCLONE_RETRIES=1";
 
-interface Scene {
+interface Fixture {
   readonly cluster: PgCluster;
   readonly ledger: Ledger;
   readonly repository: TestRepository;
-  /** The directory behind the remote `vault`. */
+  /** The directory behind the rclone remote `vault`. The copy is in its `backups/shop`. */
   readonly vault: string;
 }
 
-/** Defines the remote `vault` for a command line. */
-function remoteOf({ vault }: Scene): string {
+/** Returns the shell command that defines the remote `vault`. */
+function defineRemote({ vault }: Fixture): string {
   return `export RCLONE_CONFIG=/dev/null RCLONE_CONFIG_VAULT_TYPE=alias RCLONE_CONFIG_VAULT_REMOTE=${vault}`;
 }
 
-/** Runs the guide's command. `variables` are further options of rclone. */
-function copyOffsite(scene: Scene, variables = "", source = scene.repository.path): Promise<string> {
+function copyOffsite(fixture: Fixture, { rcloneOptions = "", source = fixture.repository.path } = {}): Promise<string> {
   const script = docBlock("docs/operate/backup-copies.md#offsite-copy", {
     "sudo -u postgres ": "",
     "/mnt/backups/shop": source,
   });
-  return runAsNodeUser("sh", "-ec", `${remoteOf(scene)} ${variables}\n${script}`);
+  return runAsNodeUser("sh", "-ec", `${defineRemote(fixture)} ${rcloneOptions}\n${script}`);
 }
 
-/**
- * Restores from the copy, and asserts that it has every row acknowledged before the time that the restore prints.
- * `atMs` is that time, or null if the restore was refused.
- */
-async function restore(
-  { cluster, ledger, vault }: Scene,
-  options = "",
-): Promise<{ readonly atMs: number | null; readonly output: string }> {
-  const line = `pgraft restore --preview --to latest --repository ${vault}/backups/shop ${options}`;
-  await using process = startWithNodeFlags(flagsOfNode(cluster.node(1)), line);
-  const address = (): RegExpExecArray | null => /psql -h (\S+) -p (\d+) /.exec(process.output());
-  await until(() => address() ?? process.status(), { what: "the restore ends", timeoutMs: BACKUP_WAIT_MS });
+/** Runs a `ctl` command while a slow copy runs. That copy may fail, on an object that has just expired. */
+async function copyOffsiteDuring(fixture: Fixture, ctlCommand: string): Promise<void> {
+  const copying = Promise.allSettled([copyOffsite(fixture, { rcloneOptions: SLOW })]);
+  await untilRestorable(fixture.cluster);
+  await runCtl(fixture.cluster, ctlCommand);
+  await copying;
+}
+
+/** Asserts that a restored server has every row that was acknowledged before a time of the wall clock. */
+async function assertHasRowsUpTo(session: WireConnection, ledger: Ledger, timeMs: number): Promise<void> {
+  const restored = new Set((await session.query("select writer || '.' || number from ledger")).rows.flat());
+  // The ledger's times are on the clock of `performance.now()`.
+  const limitMs = timeMs - (Date.now() - performance.now()) - CLOCK_SLACK_MS;
+  const expected = ledger.rows().filter(({ outcome, endMs }) => outcome === "acknowledged" && endMs < limitMs);
+  assertGreater(expected.length, 0);
+  assertEquals(expected.filter(({ writer, number }) => !restored.has(`${writer}.${number}`)), []);
+}
+
+interface RestoreResult {
+  readonly isRefused: boolean;
+  /** The time up to which the restore says that it has all commits, or NaN if it was refused. */
+  readonly restoredToMs: number;
+  readonly output: string;
+}
+
+/** Restores from the copy, and asserts what the opening comment says of every restore. */
+async function restoreFromCopy({ cluster, ledger, vault }: Fixture, flags = ""): Promise<RestoreResult> {
+  const command = `pgraft restore --preview --to latest --repository ${vault}/backups/shop ${flags}`;
+  await using process = startWithNodeFlags(flagsOfNode(cluster.node(1)), command);
+  const findAddress = (): RegExpExecArray | null => /psql -h (\S+) -p (\d+) /.exec(process.output());
+  await until(() => findAddress() ?? process.status(), { what: "the restore ends", timeoutMs: BACKUP_WAIT_MS });
   const output = process.output();
-  const [, socketDir, port] = address() ?? [];
+  const [, socketDir, port] = findAddress() ?? [];
   if (socketDir === undefined) {
     assertMatch(output, /is missing|is corrupted|no completed backup|contains no pgraft archive/);
-    return { atMs: null, output };
+    return { isRefused: true, restoredToMs: NaN, output };
   }
 
   using session = await connectPostgres({ address: { socket: join(socketDir, `.s.PGSQL.${port}`) } });
-  const restored = new Set((await session.query("select writer || '.' || number from ledger")).rows.flat());
-  const pattern = OFFERS_ALLOW_SHORT.test(options)
+  const timePattern = flags.includes("--allow-short")
     ? /with (?:the last commit at|all commits up to) (\S+Z)/
     : /with WAL up to (\S+Z)/;
-  const atMs = Date.parse(present(pattern.exec(output)?.[1], "the restored time"));
-
-  // The ledger's times are on the clock of `performance.now()`.
-  const limitMs = atMs - (Date.now() - performance.now()) - CLOCK_SLACK_MS;
-  const promised = ledger.rows().filter(({ outcome, endMs }) => outcome === "acknowledged" && endMs < limitMs);
-  assert(promised.length > 0);
-  assertEquals(promised.filter(({ writer, number }) => !restored.has(`${writer}.${number}`)), []);
+  const restoredToMs = Date.parse(present(timePattern.exec(output)?.[1], "the restored time"));
+  await assertHasRowsUpTo(session, ledger, restoredToMs);
 
   process.signal("SIGINT");
   await process.ended;
-  return { atMs, output };
+  return { isRefused: false, restoredToMs, output };
 }
 
-/** Options that make rclone give up after one megabyte. */
-const INTERRUPTED = "RCLONE_MAX_TRANSFER=1M RCLONE_RETRIES=1";
-
-async function refusesInterruptedFirstCopy(scene: Scene): Promise<void> {
-  await assertRejects(() => copyOffsite(scene, INTERRUPTED));
-  assertEquals((await restore(scene)).atMs, null);
+async function assertRestores(fixture: Fixture, flags = ""): Promise<void> {
+  const { isRefused, output } = await restoreFromCopy(fixture, flags);
+  assert(!isRefused, output);
 }
 
-async function restoresCompleteCopy(scene: Scene): Promise<void> {
-  const startedAtMs = Date.now();
-  await scene.ledger.untilAcknowledged(1);
-  await untilRestorable(scene.cluster);
+/** Asserts that the copy restores, if necessary with `--allow-short` and the older backup that a refusal suggests. */
+async function assertRestoresAtLeastShort(fixture: Fixture): Promise<void> {
+  const { isRefused, output } = await restoreFromCopy(fixture);
+  if (!isRefused) return;
+  const fromOlderBackup = /--from [\d-]+/.exec(output)?.[0] ?? "";
+  await assertRestores(fixture, `--allow-short ${fromOlderBackup}`);
+}
 
-  await copyOffsite(scene);
-  const { atMs, output } = await restore(scene);
-  assert(atMs !== null && atMs >= startedAtMs, output);
+async function runFirstCopySteps(t: Deno.TestContext, fixture: Fixture): Promise<void> {
+  const { cluster, ledger, repository } = fixture;
 
-  const list = docBlock("docs/operate/backup-copies.md#offsite-list", {
-    "pgraft": `${remoteOf(scene)}; exec "$@"`,
-    "/media/safe/backup_keys": scene.repository.keyFile,
+  await step(t, "a restore from an interrupted first copy is refused", async () => {
+    await assertRejects(() => copyOffsite(fixture, { rcloneOptions: INTERRUPTED }));
+
+    const { isRefused, output } = await restoreFromCopy(fixture);
+
+    assert(isRefused, output);
   });
-  assertMatch(await runWithNodeFlags(flagsOfNode(scene.cluster.node(1)), list), BACKUP.fullListed);
-}
 
-/** Asserts that the copy restores, if necessary with `--allow-short` and from an older backup. */
-async function assertRestoresAtLeastShort(scene: Scene): Promise<void> {
-  const first = await restore(scene);
-  if (first.atMs !== null) return;
-  const older = /--from [\d-]+/.exec(first.output)?.[0] ?? "";
-  const { atMs, output } = await restore(scene, `--allow-short ${older}`);
-  assert(atMs !== null, output);
-}
-
-async function restoresCopiesTakenDuringChanges(scene: Scene): Promise<void> {
-  const { cluster } = scene;
-  for (const change of ["backup create --full", "switchover --yes", "backup create --full"]) {
-    // A single attempt may fail on an object that has just expired.
-    const copying = Promise.allSettled([
-      copyOffsite(scene, "RCLONE_BWLIMIT=2M RCLONE_CHECKERS=1 RCLONE_TRANSFERS=1 RCLONE_RETRIES=1"),
-    ]);
+  await step(t, "a complete copy has everything that was archived before it began", async () => {
+    const startedAtMs = Date.now();
+    await ledger.untilAcknowledged(1);
     await untilRestorable(cluster);
-    await runCtl(cluster, change);
-    await copying;
-    await assertRestoresAtLeastShort(scene);
-  }
-}
+    await copyOffsite(fixture);
 
-async function restoresInterruptedUpdate(scene: Scene): Promise<void> {
-  await copyOffsite(scene);
-  await untilRestorable(scene.cluster);
-  await runBackupCtl(scene.cluster, "create --full");
+    const { restoredToMs, output } = await restoreFromCopy(fixture);
 
-  await assertRejects(() => copyOffsite(scene, INTERRUPTED));
-  await assertRestoresAtLeastShort(scene);
-}
+    assert(restoredToMs >= startedAtMs, output);
+  });
 
-async function namesTruncatedWal(scene: Scene): Promise<void> {
-  const { id } = present((await untilRestorable(scene.cluster)).archive, "an archive");
-  await untilRestorable(scene.cluster);
-  await copyOffsite(scene);
-
-  const folder = join(scene.vault, "backups/shop", id);
-  await Deno.truncate(join(folder, present((await listWalKeys(folder)).at(-1), "a WAL object")), 10);
-
-  assertMatch((await restore(scene)).output, OFFERS_ALLOW_SHORT);
-  assert((await restore(scene, "--allow-short")).atMs !== null);
-
-  await copyOffsite(scene);
-  assert((await restore(scene)).atMs !== null);
-}
-
-async function keepsCopyOfUnmountedDirectory(scene: Scene): Promise<void> {
-  const empty = join(scene.repository.root, "unmounted");
-  await Deno.mkdir(empty);
-  await assertRejects(() => copyOffsite(scene, "", empty));
-  assert((await listNames(join(scene.vault, "backups/shop/archives"))).length > 0);
-}
-
-Deno.test(
-  needing("an off-site copy restores to the time that it prints, or reports what is missing", "rclone"),
-  async (t) => {
-    await using repository = await createTestRepository();
-    const vault = join(repository.root, "vault");
-    await Deno.mkdir(vault);
-    await chownToNodeUser(vault);
-    const flags = {
-      ...LONG_TIMEOUT_FLAGS,
-      ...repository.encryptedFlags,
-      "backup-test-interval": "0",
-      "backup-keep-for": "0",
-    };
-    await withPgCluster({ size: 2, flags }, async (cluster) => {
-      await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 100 });
-      await untilRestorable(cluster);
-      const scene = { cluster, ledger, repository, vault };
-      await runSteps(t, cluster, [
-        ["a restore from an interrupted first copy is refused", () => refusesInterruptedFirstCopy(scene)],
-        ["a complete copy has everything archived before it began", () => restoresCompleteCopy(scene)],
-        [
-          "copies taken during backups, expiry and a switchover are restorable",
-          () => restoresCopiesTakenDuringChanges(scene),
-        ],
-        ["a copy is restorable after an interrupted update", () => restoresInterruptedUpdate(scene)],
-        ["a truncated WAL object is reported, and the next copy replaces it", () => namesTruncatedWal(scene)],
-        ["an unmounted directory does not empty the copy", () => keepsCopyOfUnmountedDirectory(scene)],
-      ]);
+  await step(t, "the guide's command lists the copy's backups through rclone", async () => {
+    const command = docBlock("docs/operate/backup-copies.md#offsite-list", {
+      // `runWithNodeFlags()` passes the program in "$@".
+      "pgraft": `${defineRemote(fixture)}; exec "$@"`,
+      "/media/safe/backup_keys": repository.keyFile,
     });
-  },
-);
+
+    assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), command), BACKUP.fullListed);
+  });
+}
+
+async function runUpdateSteps(t: Deno.TestContext, fixture: Fixture): Promise<void> {
+  await step(t, "a copy taken during a full backup is restorable", async () => {
+    await copyOffsiteDuring(fixture, "backup create --full");
+
+    await assertRestoresAtLeastShort(fixture);
+  });
+
+  await step(t, "a copy taken during a switchover is restorable", async () => {
+    await copyOffsiteDuring(fixture, "switchover --yes");
+
+    await assertRestoresAtLeastShort(fixture);
+  });
+
+  await step(t, "a copy taken while a full backup makes an old one expire is restorable", async () => {
+    await copyOffsiteDuring(fixture, "backup create --full");
+
+    await assertRestoresAtLeastShort(fixture);
+  });
+
+  await step(t, "a copy is restorable after an interrupted update", async () => {
+    await copyOffsite(fixture);
+    await untilRestorable(fixture.cluster);
+    await runBackupCtl(fixture.cluster, "create --full");
+
+    await assertRejects(() => copyOffsite(fixture, { rcloneOptions: INTERRUPTED }));
+
+    await assertRestoresAtLeastShort(fixture);
+  });
+}
+
+/** Updates the copy, and cuts its newest WAL object down to ten bytes. */
+async function truncateNewestWal(fixture: Fixture): Promise<void> {
+  const archiveDir = join(fixture.vault, "backups/shop", await restorableArchiveId(fixture.cluster));
+  await untilRestorable(fixture.cluster);
+  await copyOffsite(fixture);
+  const newestKey = present((await listWalKeys(archiveDir)).at(-1), "a WAL object");
+  await Deno.truncate(join(archiveDir, newestKey), 10);
+}
+
+async function runDamageSteps(t: Deno.TestContext, fixture: Fixture): Promise<void> {
+  await step(t, "a restore from a copy with truncated WAL suggests --allow-short", async () => {
+    await truncateNewestWal(fixture);
+
+    const { output } = await restoreFromCopy(fixture);
+
+    assertMatch(output, /--allow-short/);
+  });
+
+  await step(t, "--allow-short restores a copy with truncated WAL", () => assertRestores(fixture, "--allow-short"));
+
+  await step(t, "the next update replaces the truncated WAL", async () => {
+    await copyOffsite(fixture);
+
+    await assertRestores(fixture);
+  });
+
+  await step(t, "an update from an unmounted directory does not empty the copy", async () => {
+    const emptyDir = join(fixture.repository.root, "unmounted");
+    await Deno.mkdir(emptyDir);
+
+    await assertRejects(() => copyOffsite(fixture, { source: emptyDir }));
+
+    assertNotEquals(await listNames(join(fixture.vault, "backups/shop/archives")), []);
+  });
+}
+
+Deno.test(needing("off-site copies of a repository", "rclone"), async (t) => {
+  await using repository = await createTestRepository();
+  const vault = await createNodeDirectory(join(repository.root, "vault"));
+  const expireEarly = { "backup-keep-for": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.encryptedFlags, ...NO_SCHEDULED_VERIFY, ...expireEarly };
+  await withPgCluster({ size: 2, flags }, async (cluster) => {
+    await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 100 });
+    await untilRestorable(cluster);
+    const fixture = { cluster, ledger, repository, vault };
+
+    await runFirstCopySteps(t, fixture);
+    await runUpdateSteps(t, fixture);
+    await runDamageSteps(t, fixture);
+  });
+});

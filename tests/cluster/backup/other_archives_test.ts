@@ -1,6 +1,12 @@
+/**
+ * Tests a repository with several archives. An archive is one cluster's backups and WAL, and a restored cluster starts
+ * its own. A kept backup is one that never expires. The steps of the first test run in order.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
-import { listNames, present } from "../../../base/mod.ts";
+import { listNames } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   createTestRepository,
@@ -12,86 +18,104 @@ import {
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { withPgCluster } from "../../kits/postgres/mod.ts";
-import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { RESTORE_PLAN } from "../../wording/patterns/restore_plan.ts";
-
-const unknownNewerMessage = (archive: string): RegExp => new RegExp(`contains the newer archive ${archive}, `);
-const keptInOtherArchiveMessage = (name: string): RegExp => new RegExp(`other archives[^]*kept backup ${name}`);
+import { EXIT_FAILURE, NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
 
 const UNKNOWN_ARCHIVE_FINDING = /backup_unknown_archive/;
+/** An audit is when a cluster looks through the repository, and so notices other archives. */
+const FREQUENT_AUDITS = { "backup-audit-interval": "5s" };
 
-Deno.test("a restored cluster with the same name shares the repository with the original", async (t) => {
+/** Runs a command as on the machine of node 1, expects the exit code, and returns the output. */
+function runOnNode(cluster: PgCluster, command: string, exitCode = 0): Promise<string> {
+  return runWithNodeFlags(flagsOfNode(cluster.node(1)), command, exitCode);
+}
+
+async function healthOf(cluster: PgCluster): Promise<string> {
+  return (await tryCtl(cluster, "health --json")).out;
+}
+
+Deno.test("staging, restored from production under the same name, shares its repository", async (t) => {
   await using repository = await createTestRepository();
-  const flags = {
-    ...LONG_TIMEOUT_FLAGS,
-    ...repository.encryptedFlags,
-    "backup-test-interval": "0",
-    "backup-audit-interval": "5s",
-  };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.encryptedFlags, ...NO_SCHEDULED_VERIFY, ...FREQUENT_AUDITS };
 
   await withPgCluster({ size: 1, flags }, async (production) => {
-    const run = (line: string, exitCode = 0): Promise<string> =>
-      runWithNodeFlags(flagsOfNode(production.node(1)), line, exitCode);
-    const health = async (): Promise<string> => (await tryCtl(production, "health --json")).out;
-
-    const { id: own } = present((await untilRestorable(production)).archive, "an archive");
+    const productionArchive = await restorableArchiveId(production);
     await runBackupCtl(production, "create end-of-year --keep");
     await untilRestorable(production);
 
-    let other = "";
+    let stagingArchive = "";
     await withRestoredCluster({ size: 1, flags }, "pgraft restore --to latest", async (staging) => {
-      other = present((await untilRestorable(staging)).archive, "an archive").id;
-      await runSteps(t, production, [
-        ["the original's health reports the newer archive, and the copy's does not report the older one", async () => {
-          await until(async () => assertMatch(await health(), UNKNOWN_ARCHIVE_FINDING), {
-            what: "the archive is reported",
-          });
-          assertMatch(await runCtl(production, "backup list"), unknownNewerMessage(other));
-          assertEquals((await untilRestorable(staging)).warnings, []);
-        }],
-        ["an ambiguous restore reports where each archive came from", async () => {
-          const refusal = await run("pgraft restore --preview --to latest", 1);
-          assertMatch(refusal, RESTORE_PLAN.restoredOnHost(other, Deno.hostname(), own));
-        }],
-        ["the restored cluster lists the kept backup of the old archive", async () => {
-          assertMatch(await runCtl(staging, "backup list"), keptInOtherArchiveMessage("end-of-year"));
-          assertMatch(await run("pgraft archive list"), BACKUP.listedAsKept);
-        }],
-        ["archive delete names the kept backup, and refuses an archive that is in use", async () => {
-          const refusal = await run(`pgraft archive delete ${own} --yes`, 1);
-          assertMatch(refusal, ARCHIVE.keptBeforeDeletion("end-of-year"));
-          assertMatch(refusal, ARCHIVE.inUse);
-        }],
-      ]);
+      stagingArchive = await restorableArchiveId(staging);
+
+      await step(t, "production reports the newer archive", async () => {
+        await until(async () => assertMatch(await healthOf(production), UNKNOWN_ARCHIVE_FINDING), {
+          what: "the archive is reported",
+        });
+        assertStringIncludes(await runCtl(production, "backup list"), `contains the newer archive ${stagingArchive}, `);
+      });
+
+      await step(t, "staging does not warn of the older archive", async () => {
+        assertEquals((await untilRestorable(staging)).warnings, []);
+      });
+
+      await step(t, "an ambiguous restore reports where each archive came from", async () => {
+        const refusal = await runOnNode(production, "pgraft restore --preview --to latest", EXIT_FAILURE);
+
+        assertMatch(refusal, RESTORE_PLAN.restoredOnHost(stagingArchive, Deno.hostname(), productionArchive));
+      });
+
+      await step(t, "staging lists the kept backup of production's archive", async () => {
+        assertMatch(await runCtl(staging, "backup list"), /other archives[^]*kept backup end-of-year/);
+      });
+
+      await step(t, "archive list marks the kept backup", async () => {
+        assertMatch(await runOnNode(production, "pgraft archive list"), BACKUP.listedAsKept);
+      });
+
+      await step(t, "archive delete refuses an archive that is in use, naming its kept backup", async () => {
+        const refusal = await runOnNode(production, `pgraft archive delete ${productionArchive} --yes`, EXIT_FAILURE);
+
+        assertMatch(refusal, ARCHIVE.inUse);
+        assertMatch(refusal, ARCHIVE.keptBeforeDeletion("end-of-year"));
+      });
     });
 
-    await t.step("deleting the stopped copy's archive clears the warning and the ambiguity", async () => {
-      await run(`pgraft archive delete ${other} --yes`);
+    await step(t, "archive delete removes the archive of staging once that has stopped", async () => {
+      await runOnNode(production, `pgraft archive delete ${stagingArchive} --yes`);
 
-      assertEquals((await listNames(join(repository.path, "archives"))).filter((name) => !name.startsWith(own)), []);
+      const archives = await listNames(join(repository.path, "archives"));
+      assertEquals(archives.filter((name) => !name.startsWith(productionArchive)), []);
+    });
+
+    await step(t, "production stops reporting the deleted archive", async () => {
       await untilBackups(production, "it is no longer listed", ({ other_archives }) => other_archives.length === 0);
-      assertNotMatch(await health(), UNKNOWN_ARCHIVE_FINDING);
-      await run("pgraft archive export /nonexistent --dry-run");
+
+      assertNotMatch(await healthOf(production), UNKNOWN_ARCHIVE_FINDING);
+    });
+
+    await step(t, "a command needs no --archive once only one is left", async () => {
+      await runOnNode(production, "pgraft archive export /nonexistent --dry-run");
     });
   });
 });
 
 Deno.test("archive delete names a backup that was kept just before its archive ended", async () => {
   await using repository = await createTestRepository();
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
   await withPgCluster({ size: 1, flags }, async (cluster) => {
-    const { id } = present((await untilRestorable(cluster)).archive, "an archive");
+    const endedArchive = await restorableArchiveId(cluster);
     await runBackupCtl(cluster, "create final --keep");
-
     // Turning backups off and on again ends the archive and starts another.
     await runCtl(cluster, "backup off --yes");
     await runCtl(cluster, `backup setup ${repository.path} --yes`);
     await untilRestorable(cluster);
 
-    const output = await runWithNodeFlags(flagsOfNode(cluster.node(1)), `pgraft archive delete ${id} --dry-run`);
+    const output = await runOnNode(cluster, `pgraft archive delete ${endedArchive} --dry-run`);
+
     assertStringIncludes(output, "final");
   });
 });

@@ -1,12 +1,23 @@
 /**
  * Tests backup repositories that are reached through rclone, against real SFTP and S3 servers.
  *
+ * `RcloneStore` stores objects through an `rclone rcd` daemon that it starts. `checkStoreContract()` runs the steps
+ * that every kind of storage must pass, and leaves the object `top`. The steps of each test run in order.
+ *
  * @module
  */
-import { assert, assertEquals, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertGreater, assertRejects } from "@std/assert";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { listNames, listPids, readCommandLine, readProcessStat, sendSignal } from "../../../base/mod.ts";
+import {
+  listNames,
+  listPids,
+  pathExists,
+  present,
+  readCommandLine,
+  readProcessStat,
+  sendSignal,
+} from "../../../base/mod.ts";
 import { RcloneStore } from "../../../server/backup/storage/rclone.ts";
 import { readUsage } from "../../bench/measure/usage.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
@@ -24,24 +35,39 @@ import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 import { checkStoreContract, createSkippingClock, randomObject } from "../../kits/server/store/mod.ts";
 import { REPOSITORY } from "../../wording/patterns/repository.ts";
+import { NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
 
-const { signal } = new AbortController();
+const MB = 1024 * 1024;
+const NEVER_ABORTED = new AbortController().signal;
+/** The file that marks a directory as a backup repository. */
+const MARKER_FILE = "pgraft-target.json";
+const SFTP_REPOSITORY_FLAGS = { "backup-repository": "rclone:vault:shop", ...NO_SCHEDULED_VERIFY };
 
-/** Defines the remote `vault` for this process and its children. */
+/** Opens a store whose clock skips the pauses between retries. */
+function openStore(remote: string): RcloneStore {
+  return new RcloneStore(remote, NEVER_ABORTED, createSkippingClock());
+}
+
+function freePort(): number {
+  return present(allocatePorts(1)[0], "a port");
+}
+
+/** Defines the rclone remote `vault` in the environment of this process and its children. */
 function defineRemote(options: Record<string, string>): Disposable {
   const stack = new DisposableStack();
+  const setVariable = (name: string, value: string): void => {
+    Deno.env.set(name, value);
+    stack.defer(() => Deno.env.delete(name));
+  };
   // With it, rclone 1.60 fails to reach any bucket of S3.
   Deno.env.delete("AWS_CA_BUNDLE");
-  const variables = Object.entries(options).map(([name, value]) => [`_VAULT_${name.toUpperCase()}`, value]);
-  for (const [name, value = ""] of [...variables, ["", "/dev/null"]]) {
-    Deno.env.set(`RCLONE_CONFIG${name}`, value);
-    stack.defer(() => Deno.env.delete(`RCLONE_CONFIG${name}`));
-  }
+  setVariable("RCLONE_CONFIG", "/dev/null");
+  for (const [name, value] of Object.entries(options)) setVariable(`RCLONE_CONFIG_VAULT_${name.toUpperCase()}`, value);
   return stack;
 }
 
 /** Serves a directory by SFTP, as the remote `vault`. */
-async function serveSftp({ root, path }: TestRepository, port: number): Promise<AsyncDisposable> {
+async function serveSftp({ root, path }: TestRepository, port = freePort()): Promise<AsyncDisposable> {
   await using stack = new AsyncDisposableStack();
   const server = stack.use(startProcess({
     name: "sftp",
@@ -68,56 +94,87 @@ async function serveSftp({ root, path }: TestRepository, port: number): Promise<
   return stack.move();
 }
 
-/** Returns the PIDs of the `rclone rcd` daemons that a process has started. */
-function findDaemons(parent = Deno.pid): number[] {
-  return listPids().filter((pid) => readProcessStat(pid)?.parent === parent && readCommandLine(pid)[1] === "rcd");
+function childrenOf(parent: number): number[] {
+  return listPids().filter((pid) => readProcessStat(pid)?.parent === parent);
 }
 
-Deno.test("an SFTP server works as a backup repository", async (t) => {
+/** Returns the PIDs of the `rclone rcd` daemons that a process has started. */
+function daemonsOf(parent: number): number[] {
+  return childrenOf(parent).filter((pid) => readCommandLine(pid)[1] === "rcd");
+}
+
+/** A daemon has a child that waits to remove its temporary folder, which is that child's fifth argument. */
+function temporaryFoldersOf(daemon: number): string[] {
+  return childrenOf(daemon).map((child) => readCommandLine(child)[4] ?? "");
+}
+
+function isRunning(pid: number): boolean {
+  return Boolean(readCommandLine(pid)[0]);
+}
+
+/** Writes an object behind the back of the SFTP server, as the contract's steps do to set up their cases. */
+async function writeDirectly(store: RcloneStore, directory: string, key: string): Promise<void> {
+  await Deno.writeTextFile(join(directory, key), "");
+  // One step writes the keys up to many/1000, and then lists them.
+  if (key !== "many/1000") return;
+  await until(async () => assertGreater((await store.list("many")).length, 1000), {
+    what: "the server's cache sees the files",
+  });
+}
+
+Deno.test("RcloneStore on an SFTP server", async (t) => {
   await using repository = await createTestRepository();
-  const [port = 0] = allocatePorts(1);
+  const port = freePort();
+  const storeDir = join(repository.path, "shop");
+  // An upload goes to a draft first, whose name starts with its time. This one was abandoned in 2001.
+  const draftsDir = join(storeDir, ".drafts");
+  await Deno.mkdir(draftsDir, { recursive: true });
+  await Deno.writeTextFile(join(draftsDir, `1000000000000-${crypto.randomUUID()}`), "");
+  await using store = openStore("vault:shop");
+  await using firstServer = await serveSftp(repository, port);
 
-  // Leave a draft of an upload that was abandoned long ago.
-  const drafts = join(repository.path, "shop/.drafts");
-  await Deno.mkdir(drafts, { recursive: true });
-  await Deno.writeTextFile(join(drafts, `1000000000000-${crypto.randomUUID()}`), "");
-  await using store = new RcloneStore("vault:shop", signal, createSkippingClock());
+  // The layers above a store copy its methods without binding them, as this spread does.
+  await checkStoreContract(t, { ...store }, (key) => writeDirectly(store, storeDir, key));
 
-  {
-    await using _server = await serveSftp(repository, port);
-    await checkStoreContract(t, { ...store }, async (key) => {
-      await Deno.writeTextFile(join(repository.path, "shop", key), "");
-      // The contract writes many keys directly to the directory, and this is the last of them.
-      if (key !== "many/1000") return;
-      await until(async () => (await store.list("many")).length > 1000 || null, {
-        what: "the server's cache sees the files",
-      });
-    });
-
-    await t.step("drafts are cleaned up, and another process cannot overwrite an object", async () => {
-      assertEquals(await listNames(drafts), []);
-      await using other = new RcloneStore("vault:shop", signal, createSkippingClock());
-      assertEquals(await other.create("top", randomObject(5)), "exists");
-    });
-  }
-
-  await t.step("calls fail while the server is unreachable, instead of finding nothing", async () => {
-    for (const call of ["read", "list", "remove", "create"] as const) {
-      using _remote = defineRemote({ type: "sftp", host: "127.0.0.1", port: `${port}` });
-      await assertRejects(() => store[call]("top", randomObject(1)), Error, "rclone failed");
-    }
+  await t.step("leaves no draft, not even an abandoned one", async () => {
+    assertEquals(await listNames(draftsDir), []);
   });
 
-  await t.step("calls work again when the server is back, and after rclone was killed", async () => {
-    await using _server = await serveSftp(repository, port);
-    assertEquals(await store.list(""), ["top"]);
+  await t.step("does not overwrite an object that another store has created", async () => {
+    await using otherStore = openStore("vault:shop");
 
-    for (const pid of findDaemons()) sendSignal(pid, "SIGKILL");
-    assertEquals(await until(() => store.list(""), { what: "a new rclone answers" }), ["top"]);
+    const result = await otherStore.create("top", randomObject(5));
+
+    assertEquals(result, "exists");
+  });
+
+  await firstServer[Symbol.asyncDispose]();
+
+  await t.step("fails while the server is unreachable, instead of finding nothing", async () => {
+    using _remote = defineRemote({ type: "sftp", host: "127.0.0.1", port: `${port}` });
+
+    await assertRejects(() => store.read("top"), Error, "rclone failed");
+    await assertRejects(() => store.list("top"), Error, "rclone failed");
+    await assertRejects(() => store.remove("top"), Error, "rclone failed");
+    await assertRejects(() => store.create("top", randomObject(1)), Error, "rclone failed");
+  });
+
+  await using _secondServer = await serveSftp(repository, port);
+
+  await t.step("works again when the server is back", async () => {
+    assertEquals(await store.list(""), ["top"]);
+  });
+
+  await t.step("works again after rclone was killed", async () => {
+    for (const pid of daemonsOf(Deno.pid)) sendSignal(pid, "SIGKILL");
+
+    const names = await until(() => store.list(""), { what: "a new rclone answers" });
+
+    assertEquals(names, ["top"]);
   });
 });
 
-Deno.test("an S3 bucket works as a backup repository through rclone", async (t) => {
+Deno.test("RcloneStore on an S3 bucket", async (t) => {
   await using s3 = await startS3Server();
   using _remote = defineRemote({
     type: "s3",
@@ -127,81 +184,98 @@ Deno.test("an S3 bucket works as a backup repository through rclone", async (t) 
     access_key_id: s3.accessKeyId,
     secret_access_key: s3.secretAccessKey,
   });
+  await using store = openStore(`vault:${s3.bucket}/shop`);
 
-  await using store = new RcloneStore(`vault:${s3.bucket}/shop`, signal, createSkippingClock());
   await checkStoreContract(t, store, (key) => s3.request("PUT", `${s3.bucket}/shop/${key}`, {}, "x"));
 });
 
-Deno.test("`RcloneStore` reports an unknown remote and a missing rclone", async () => {
-  await using store = new RcloneStore("nowhere:shop", signal, createSkippingClock());
-  await assertRejects(() => store.read("x"), Error, "didn't find section in config file");
+Deno.test("RcloneStore reports an unknown remote", async () => {
+  await using store = openStore("nowhere:shop");
 
-  // Use a PATH that has the helper programs, but not rclone.
-  const path = Deno.env.get("PATH") ?? "";
-  await using repository = await createTestRepository();
-  for (const name of ["rm", "nice"]) await Deno.symlink(`/usr/bin/${name}`, join(repository.path, name));
-  Deno.env.set("PATH", repository.path);
-  await assertRejects(() => store.read("x"), Error, "is not installed").finally(() => Deno.env.set("PATH", path));
+  await assertRejects(() => store.read("x"), Error, "didn't find section in config file");
 });
 
-Deno.test("a cluster backs up over SFTP, and rclone exits when its node is killed", async () => {
+Deno.test("RcloneStore reports that rclone is not installed", async () => {
+  await using store = openStore("nowhere:shop");
+  // This directory has the other programs that the store runs, but not rclone.
+  await using binDir = await createTestRepository();
+  for (const name of ["rm", "nice"]) await Deno.symlink(`/usr/bin/${name}`, join(binDir.path, name));
+  const originalPath = Deno.env.get("PATH") ?? "";
+  using cleanup = new DisposableStack();
+  cleanup.defer(() => Deno.env.set("PATH", originalPath));
+  Deno.env.set("PATH", binDir.path);
+
+  await assertRejects(() => store.read("x"), Error, "is not installed");
+});
+
+Deno.test("a cluster with an SFTP repository", async (t) => {
   await using repository = await createTestRepository();
-  await using _server = await serveSftp(repository, allocatePorts(1)[0] ?? 0);
-  const flags = { ...repository.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
+  await using _server = await serveSftp(repository);
+  const flags = { ...repository.flags, ...SFTP_REPOSITORY_FLAGS };
   const command = ["env", `TMPDIR=${repository.root}`, Deno.execPath(), ...RUN_PGRAFT];
   await withPgCluster({ size: 1, flags, command }, async (cluster) => {
-    await untilRestorable(cluster);
-    await runBackupCtl(cluster, "verify");
+    await step(t, "takes a backup that passes a test restore", async () => {
+      await untilRestorable(cluster);
+      await runBackupCtl(cluster, "verify");
+    });
 
-    const { pid } = (await cluster.untilWritable()).primary.agent.process();
-    const daemons = findDaemons(pid);
-    // Each daemon has a child that removes its temporary folder, which is that child's fifth argument.
-    const folders = listPids().filter((child) => daemons.includes(readProcessStat(child)?.parent ?? 0))
-      .map((child) => readCommandLine(child)[4] ?? "");
-    assert(folders.length > 0 && folders.every(existsSync));
+    await step(t, "leaves nothing of rclone behind when its node is killed", async () => {
+      const { pid } = (await cluster.untilWritable()).primary.agent.process();
+      const daemons = daemonsOf(pid);
+      const folders = daemons.flatMap(temporaryFoldersOf);
+      assertGreater(folders.length, 0);
+      assert(folders.every(existsSync));
 
-    sendSignal(pid, "SIGKILL");
-    await until(() => !daemons.some((daemon) => readCommandLine(daemon)[0]) && !folders.some(existsSync) || null, {
-      what: "rclone exits and its folder is removed",
+      sendSignal(pid, "SIGKILL");
+
+      await until(() => {
+        assertEquals(daemons.filter(isRunning), []);
+        assertEquals(folders.filter(existsSync), []);
+      }, { what: "rclone exits and its folder is removed" });
     });
   });
 });
 
-Deno.test("a hostile repository can neither run a program through a file name nor exhaust memory through a file size", async () => {
+Deno.test("a hostile SFTP repository", async (t) => {
   await using repository = await createTestRepository();
-  await using _server = await serveSftp(repository, allocatePorts(1)[0] ?? 0);
-  const flags = { ...repository.flags, "backup-repository": "rclone:vault:shop", "backup-test-interval": "0" };
-  await withPgCluster({ size: 1, flags }, async (cluster) => {
-    const { archive } = await untilRestorable(cluster);
+  await using _server = await serveSftp(repository);
+  const storeDir = join(repository.path, "shop");
+  await withPgCluster({ size: 1, flags: { ...repository.flags, ...SFTP_REPOSITORY_FLAGS } }, async (cluster) => {
+    const archiveId = await restorableArchiveId(cluster);
     const { agent } = (await cluster.untilWritable()).primary;
     const residentBytes = async (): Promise<number> =>
       (await readUsage([agent.process().pid]))[0]?.residentBytes ?? NaN;
-    const before = await residentBytes();
+    const residentBytesBefore = await residentBytes();
 
-    // rclone could take this name for a remote with an ssh command.
-    const shop = join(repository.path, "shop");
-    const id = archive?.id ?? "";
-    const name = "..\\..\\..\\..\\[:sftp,host=x,ssh='touch ran':]x";
-    await Deno.writeTextFile(join(shop, id, "history", name), "");
-    await Deno.remove(join(shop, "archives", id));
-    await Deno.remove(join(shop, "pgraft-target.json"));
+    await step(t, "cannot run a program through a file name", async () => {
+      // rclone could take this name for a remote with an ssh command.
+      const hostileFile = join(storeDir, archiveId, "history", "..\\..\\..\\..\\[:sftp,host=x,ssh='touch ran':]x");
+      await Deno.writeTextFile(hostileFile, "");
 
-    await until(() => agent.process().output().includes(REPOSITORY.foreignObject) || null, {
-      what: "the node reports the name",
-      timeoutMs: BACKUP_WAIT_MS,
+      // The loss of these two objects makes the node look through the archive.
+      await Deno.remove(join(storeDir, "archives", archiveId));
+      await Deno.remove(join(storeDir, MARKER_FILE));
+
+      await until(() => agent.process().output().includes(REPOSITORY.foreignObject) || null, {
+        what: "the node reports the name",
+        timeoutMs: BACKUP_WAIT_MS,
+      });
+      await untilRestorable(cluster);
+      assert(await pathExists(hostileFile));
     });
-    await untilRestorable(cluster);
-    assert(existsSync(join(shop, id, "history", name)));
 
-    // Grow the marker to 600 MB. The node must refuse it without reading it all.
-    await Deno.truncate(join(shop, "pgraft-target.json"), 600 << 20);
-    await untilBackups(
-      cluster,
-      "the marker is refused",
-      (json) => JSON.stringify(json).includes(REPOSITORY.objectTooLarge),
-    );
-    const grownBytes = await residentBytes() - before;
-    print(`a marker of 600 MB: ${grownBytes >> 20} MB more`);
-    assert(grownBytes < 150 << 20);
+    await step(t, "cannot exhaust the node's memory through a file size", async () => {
+      await Deno.truncate(join(storeDir, MARKER_FILE), 600 * MB);
+
+      await untilBackups(
+        cluster,
+        "the marker is refused",
+        (listing) => JSON.stringify(listing).includes(REPOSITORY.objectTooLarge),
+      );
+
+      const grownMb = (await residentBytes() - residentBytesBefore) / MB;
+      print(`a marker of 600 MB: ${Math.floor(grownMb)} MB more`);
+      assert(grownMb < 150);
+    });
   });
 });

@@ -2,6 +2,10 @@
  * Tests that `recover` and a forced failover refuse to discard commits that the archive has and the survivor lacks,
  * unless `--skip-archive` is given.
  *
+ * In each test a standby, the survivor, is down while the others commit rows to the table `kept` and archive them. Then
+ * all others are lost. `pgraft recover` makes the survivor a cluster of its own, whereas a forced failover needs a
+ * witness for a quorum. The steps run in order.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
@@ -9,177 +13,228 @@ import { numbersBetween, present } from "../../../base/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { localCommandOf, type RecoverOutput } from "../../kits/nodes/recover_kit.ts";
 import {
   BACKUP_WAIT_MS,
   createTestRepository,
   flagsOfNode,
   onPrimary,
   runWithNodeFlags,
-  type TestRepository,
   untilRestorable,
-  withPreview,
 } from "../../kits/postgres/backup_kit.ts";
+import { ctlSocketOf } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import {
+  EXIT_FAILURE,
+  firstStandby,
+  killAtOnce,
+  NO_SCHEDULED_VERIFY,
+  queryPreview,
+  restorableArchiveId,
+  step,
+} from "./support.ts";
 
 const AHEAD_OF_SURVIVOR = /contains commits up to .*(is ahead of|unknown to).*pgraft restore.*--skip-archive/s;
-const severalListedMessage = (first: string | undefined, second: string | undefined): RegExp =>
-  new RegExp(`several archives.*--archive.*${first}.*${second}`, "s");
 
-const ROWS = 1000;
-const WITNESS = 3;
-const COUNT = "select count(*) from kept";
+const MISSED_ROWS = 1000;
+const WITNESS_ID = 3;
+const COUNT_ROWS = "select count(*) from kept";
 
 interface Disaster {
   readonly survivor: PgNode;
   readonly lost: readonly PgNode[];
-  readonly archive: string | undefined;
+  readonly oldArchive: string;
   /** A time after the commits that the survivor has missed. */
-  readonly committedAt: string;
+  readonly afterMissedRows: string;
 }
 
 /** Kills a standby. The other nodes then commit rows, fail over `failovers` times, and are all lost. */
 async function loseAllButLaggingStandby(cluster: PgCluster, failovers: number): Promise<Disaster> {
+  const insertHalf = `insert into kept select generate_series(1, ${MISSED_ROWS / 2})`;
   await onPrimary(cluster, "create table kept (n int)");
-  const { archive } = await untilRestorable(cluster);
-  const survivor = present((await cluster.standbys())[0], "a standby");
+  const oldArchive = await restorableArchiveId(cluster);
+  const survivor = await firstStandby(cluster);
 
   await survivor.kill();
-  await onPrimary(cluster, `insert into kept select generate_series(1, ${ROWS / 2})`);
+  await onPrimary(cluster, insertHalf);
   for (const _ of numbersBetween(0, failovers)) {
     const { primary, epoch } = await cluster.untilWritable();
     primary.killPostmaster();
     await cluster.untilWritable(epoch);
   }
-  await onPrimary(cluster, `insert into kept select generate_series(1, ${ROWS / 2})`);
-  const committedAt = new Date().toISOString();
+  await onPrimary(cluster, insertHalf);
+  const afterMissedRows = new Date().toISOString();
+  // A restore to that time needs a later commit to stop at.
   await onPrimary(cluster, "create table later ()");
   await untilRestorable(cluster);
 
   const lost = cluster.nodes.filter((node) => node !== survivor);
-  for (const { agent } of lost) agent.freeze();
-  await Promise.all(lost.map((node) => node.kill()));
-  return { survivor, lost, archive: archive?.id, committedAt };
+  await killAtOnce(lost);
+  return { survivor, lost, oldArchive, afterMissedRows };
 }
 
-/** Asserts that the cluster lacks the skipped commits and records that, and that the archive still has them. */
-async function assertSkipped(
-  cluster: PgCluster,
-  { survivor, committedAt, ...disaster }: Disaster,
-): Promise<BackupsJson> {
-  assertEquals(await onPrimary(cluster, COUNT), "0");
-  const [record] = await cluster.history();
-  assertMatch(record?.selection_reason ?? "", ARCHIVE.commitsSkipped);
-  assert(record?.possible_loss);
-  const listed = await untilRestorable(cluster);
-  assertEquals(listed.archive?.gaps, []);
-
-  const restores = [
-    { time: committedAt, archive: disaster.archive, rows: ROWS },
-    { time: "latest", archive: listed.archive?.id, rows: 0 },
-  ];
-  for (const { time, archive, rows } of restores) {
-    const restored = await withPreview(
-      survivor,
-      `pgraft restore --preview --to ${time} --archive ${archive}`,
-      (session) => session.query(COUNT),
-    );
-    assertEquals(restored.rows, [[`${rows}`]]);
-  }
-  return listed;
-}
-
-async function ctlOn(cluster: PgCluster, id: number, line: string): Promise<string> {
-  const { code, out, err } = await runMain([
-    "ctl",
-    "--api",
-    `${cluster.cluster.node(id).directory}/api.sock`,
-    ...line.split(" "),
-  ]);
+/** Runs `ctl` against a node, and returns its output. Rejects with that output if it fails. */
+async function ctlOn(cluster: PgCluster, id: number, command: string): Promise<string> {
+  const { code, out, err } = await runMain(["ctl", "--api", ctlSocketOf(cluster, id), ...command.split(" ")]);
   assertEquals(code, 0, out + err);
   return out;
 }
 
-function flagsOf(repository: TestRepository): Record<string, string> {
-  return { ...repository.flags, "backup-test-interval": "0" };
+function assertRefusal({ code, text }: RecoverOutput, reason: RegExp): void {
+  assertEquals(code, EXIT_FAILURE, text);
+  assertMatch(text, reason);
 }
 
-for (const failovers of [0, 2]) {
-  Deno.test(`recover refuses while the archive is ahead, with ${failovers} failovers in between`, async () => {
-    await using repository = await createTestRepository();
-    await withPgCluster({ flags: flagsOf(repository) }, async (cluster) => {
-      const commands = await Promise.all(cluster.nodes.map(({ agent }) => localCommandOf(agent)));
-      const disaster = await loseAllButLaggingStandby(cluster, failovers);
-      const { survivor, lost } = disaster;
-      const command = present(commands[survivor.id - 1], "the survivor");
-      const line = `recover --lost ${lost.map(({ id }) => id)}`;
+/** Runs the steps for a survivor that has taken over with `--skip-archive`. Returns the listing of its backups. */
+async function runSkippedCommitSteps(
+  t: Deno.TestContext,
+  cluster: PgCluster,
+  { survivor, oldArchive, afterMissedRows }: Disaster,
+): Promise<BackupsJson> {
+  await step(t, "the new primary lacks the skipped rows", async () => {
+    assertEquals(await onPrimary(cluster, COUNT_ROWS), "0");
+  });
 
-      // An unreadable archive might be ahead, so it is refused too.
+  await step(t, "the history records the possible loss", async () => {
+    const [newestChange] = await cluster.history();
+
+    assertMatch(newestChange?.selection_reason ?? "", ARCHIVE.commitsSkipped);
+    assert(newestChange?.possible_loss);
+  });
+
+  const listing = await untilRestorable(cluster);
+
+  await step(t, "the current archive is missing no WAL", () => {
+    assertEquals(listing.archive?.gaps, []);
+  });
+
+  await step(t, "a restore to a time before the disaster still has the skipped rows", async () => {
+    const command = `pgraft restore --preview --to ${afterMissedRows} --archive ${oldArchive}`;
+
+    assertEquals(await queryPreview(survivor, command, COUNT_ROWS), [[`${MISSED_ROWS}`]]);
+  });
+
+  await step(t, "a restore to latest follows the new primary", async () => {
+    const command = `pgraft restore --preview --to latest --archive ${listing.archive?.id}`;
+
+    assertEquals(await queryPreview(survivor, command, COUNT_ROWS), [["0"]]);
+  });
+  return listing;
+}
+
+async function testRecover(t: Deno.TestContext, { failovers }: { failovers: number }): Promise<void> {
+  await using repository = await createTestRepository();
+  await withPgCluster({ flags: { ...repository.flags, ...NO_SCHEDULED_VERIFY } }, async (cluster) => {
+    // A node's configuration is read from its running process, so this must precede the disaster.
+    const localCommands = await Promise.all(cluster.nodes.map(({ agent }) => localCommandOf(agent)));
+    /** Runs `recover` on a node, naming all others as lost. */
+    const recoverOn = (node: PgNode, ...flags: string[]): Promise<RecoverOutput> => {
+      const otherIds = cluster.nodes.filter((other) => other !== node).map(({ id }) => id);
+      const run = present(localCommands[cluster.nodes.indexOf(node)], "a node");
+      return run([`recover --lost ${otherIds}`, ...flags].join(" "));
+    };
+    const disaster = await loseAllButLaggingStandby(cluster, failovers);
+    const { survivor, lost, oldArchive } = disaster;
+
+    await step(t, "recover refuses while the archive is unreadable, as it might be ahead", async () => {
       await repository.setBlocked(true);
-      const refused = await command(line);
-      assertEquals(refused.code, 1, refused.text);
-      assertMatch(refused.text, /could not be read .*--skip-archive/);
 
+      assertRefusal(await recoverOn(survivor), /could not be read .*--skip-archive/);
+    });
+
+    await step(t, "recover refuses because the archive is ahead", async () => {
       await repository.setBlocked(false);
-      const ahead = await command(line);
-      assertEquals(ahead.code, 1, ahead.text);
-      assertMatch(ahead.text, AHEAD_OF_SURVIVOR);
 
-      // Skipping the archive recovers the survivor into a new one.
-      const recovery = await command(`${line} --skip-archive`);
-      assertEquals(recovery.code, 0, recovery.text);
-      survivor.restart();
+      assertRefusal(await recoverOn(survivor), AHEAD_OF_SURVIVOR);
+    });
 
-      const { archive, backups } = await assertSkipped(cluster, disaster);
-      assertNotEquals(archive?.id, disaster.archive);
+    await step(t, "recover --skip-archive succeeds", async () => {
+      const { code, text } = await recoverOn(survivor, "--skip-archive");
+
+      assertEquals(code, 0, text);
+    });
+
+    survivor.restart();
+    const { archive: newArchive, backups } = await runSkippedCommitSteps(t, cluster, disaster);
+
+    await step(t, "the survivor has started a new archive with a valid full backup", async () => {
+      assertNotEquals(newArchive?.id, oldArchive);
+      // Only an incremental backup has a parent.
       assertEquals(backups.map(({ parent }) => parent), [null]);
       await ctlOn(cluster, survivor.id, "backup verify -t 240");
-      assertMatch(
-        await runWithNodeFlags(flagsOfNode(survivor), "pgraft restore --preview --to latest", 1),
-        severalListedMessage(disaster.archive, archive?.id),
-      );
-
-      // A lost node knows nothing of the recovery, but finds the new archive.
-      await survivor.kill();
-      const { id } = present(lost[0], "a lost node");
-      const others = cluster.nodes.map(({ id }) => id).filter((other) => other !== id);
-      const second = await present(commands[id - 1], "a node")(`recover --lost ${others}`);
-      assertEquals(second.code, 1, second.text);
-      assertMatch(second.text, ARCHIVE.continuedIn(archive?.id));
     });
-  });
 
-  Deno.test(`a forced failover refuses while the archive is ahead, with ${failovers} failovers in between`, async () => {
-    await using repository = await createTestRepository();
-    await withPgCluster({ flags: flagsOf(repository), size: 2, witness: true }, async (cluster) => {
-      const disaster = await loseAllButLaggingStandby(cluster, failovers);
-      const { survivor, lost } = disaster;
-      survivor.restart();
+    await step(t, "a restore without --archive lists both archives", async () => {
+      const command = "pgraft restore --preview --to latest";
 
-      const line = `failover ${survivor.id} --allow-data-loss --yes`;
-      await until(async () => {
-        const { message } = await assertRejects(() => ctlOn(cluster, WITNESS, line), Error);
-        return assertMatch(message, AHEAD_OF_SURVIVOR) ?? true;
-      }, { what: "the survivor reports that the archive is ahead", timeoutMs: BACKUP_WAIT_MS });
+      const refusal = await runWithNodeFlags(flagsOfNode(survivor), command, EXIT_FAILURE);
 
-      await repository.setBlocked(true);
-      await assertRejects(() => ctlOn(cluster, WITNESS, line), Error, "add --skip-archive");
-      assertMatch(await ctlOn(cluster, WITNESS, `${line} --skip-archive --dry-run`), /continues without/);
-      await repository.setBlocked(false);
+      assertMatch(refusal, new RegExp(`several archives.*--archive.*${oldArchive}.*${newArchive?.id}`, "s"));
+    });
 
-      // Unlike recover, a failover keeps the same archive.
-      await ctlOn(cluster, WITNESS, `${line} --skip-archive`);
-      assertEquals((await assertSkipped(cluster, disaster)).archive?.id, disaster.archive);
+    await step(t, "a second recover on a lost node refuses, because it finds the new archive", async () => {
+      await survivor.kill();
 
-      // The former primary rejoins and drops the skipped rows.
-      for (const node of lost) node.restart();
-      await cluster.settled();
-      for (const node of lost) {
-        await until(async () => assertEquals((await node.query(COUNT)).rows, [["0"]]) ?? true, {
-          what: "the old primary follows",
-        });
-      }
+      assertRefusal(await recoverOn(present(lost[0], "a lost node")), ARCHIVE.continuedIn(newArchive?.id));
     });
   });
 }
+
+async function testForcedFailover(t: Deno.TestContext, { failovers }: { failovers: number }): Promise<void> {
+  await using repository = await createTestRepository();
+  const flags = { ...repository.flags, ...NO_SCHEDULED_VERIFY };
+  await withPgCluster({ flags, size: 2, witness: true }, async (cluster) => {
+    const disaster = await loseAllButLaggingStandby(cluster, failovers);
+    const { survivor, lost, oldArchive } = disaster;
+    const forceFailover = (...flags: string[]): Promise<string> =>
+      ctlOn(cluster, WITNESS_ID, [`failover ${survivor.id} --allow-data-loss --yes`, ...flags].join(" "));
+    survivor.restart();
+
+    await step(t, "the failover is refused because the archive is ahead", async () => {
+      await until(async () => {
+        const { message } = await assertRejects(() => forceFailover(), Error);
+        assertMatch(message, AHEAD_OF_SURVIVOR);
+      }, { what: "the survivor reports that the archive is ahead", timeoutMs: BACKUP_WAIT_MS });
+    });
+
+    await repository.setBlocked(true);
+
+    await step(t, "the failover is refused while the archive is unreadable", async () => {
+      await assertRejects(() => forceFailover(), Error, "add --skip-archive");
+    });
+
+    await step(t, "a dry run with --skip-archive passes while the archive is unreadable", async () => {
+      assertMatch(await forceFailover("--skip-archive", "--dry-run"), /continues without/);
+    });
+
+    await repository.setBlocked(false);
+
+    await step(t, "the failover succeeds with --skip-archive", () => forceFailover("--skip-archive"));
+    const { archive } = await runSkippedCommitSteps(t, cluster, disaster);
+
+    await step(t, "unlike recover, the failover keeps the same archive", () => {
+      assertEquals(archive?.id, oldArchive);
+    });
+
+    await step(t, "the former primary drops the skipped rows when it rejoins", async () => {
+      const formerPrimary = present(lost[0], "a lost node");
+
+      formerPrimary.restart();
+      await cluster.settled();
+
+      await until(async () => assertEquals((await formerPrimary.query(COUNT_ROWS)).rows, [["0"]]), {
+        what: "the former primary follows",
+      });
+    });
+  });
+}
+
+Deno.test("recover when the archive is ahead on the survivor's timeline", (t) => testRecover(t, { failovers: 0 }));
+
+Deno.test("recover when the archive is two timelines ahead", (t) => testRecover(t, { failovers: 2 }));
+
+Deno.test("a forced failover when the archive is ahead on the survivor's timeline", (t) =>
+  testForcedFailover(t, { failovers: 0 }));
+
+Deno.test("a forced failover when the archive is two timelines ahead", (t) => testForcedFailover(t, { failovers: 2 }));

@@ -1,6 +1,10 @@
 /**
- * Tests disaster recovery across two sites. Site a (nodes 1 and 2) runs the cluster and is lost; `recover --site b`
- * then makes nodes 3 and 4 take over. Each INSERT adds 100 rows.
+ * Tests disaster recovery across two sites (R48). Site a (nodes 1 and 2) has the Raft quorum and is lost. Then
+ * `recover --site b` makes nodes 3 and 4 take over.
+ *
+ * When site a comes back, its nodes must be fenced: they reject connections, and report their diverged commits, which
+ * site b lacks. `init --replace` lets such a node rejoin. The steps of each test run in order. Each insert is one
+ * commit of 100 rows.
  *
  * @module
  */
@@ -20,35 +24,39 @@ import {
   flagsOfNode,
   onPrimary,
   startWithNodeFlags,
+  type TestRepository,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
+import { EXIT_FAILURE, killAtOnce, NO_SCHEDULED_VERIFY, step } from "./support.ts";
 
 const HAS_QUORUM = /still has a quorum/;
 
-// An automatic ANALYZE is a commit too.
-const LAYOUT = {
+const TWO_SITES = {
+  // The cluster starts with site a alone.
   size: 2,
+  // An automatic ANALYZE would count as a diverged commit.
   parameters: { autovacuum: "off" },
   flagsOf: (id: number) => ({ "node-site": id <= 2 ? "a" : "b" }),
 };
-const RECOVER_COMMAND = "recover --site b --lost node1,node2";
+const RECOVER = "recover --site b --lost node1,node2";
 const INSERT = "insert into kept select generate_series(1, 100)";
-const COUNT = "select count(*) from kept";
+const COUNT_ROWS = "select count(*) from kept";
+const WAL_SEGMENT_NAME_LENGTH = 24;
 
 interface Sites {
-  readonly a: readonly PgNode[];
-  readonly b: readonly PgNode[];
-  /** Runs a local pgraft command on a node. */
-  run(id: number, line: string, input?: string): Promise<RecoverOutput>;
-  /** Asserts that site b accepts writes on top of `rows` rows, and that both nodes can lead and were not cloned. */
-  assertRecovered(rows: number): Promise<void>;
+  readonly siteA: readonly PgNode[];
+  readonly siteB: readonly PgNode[];
+  /** Runs a pgraft command on a node's machine, whether or not the node runs. */
+  runOn(node: PgNode, command: string): Promise<RecoverOutput>;
+  /** Inserts on site b, and asserts that both its nodes then have that many rows, can lead, and were not cloned. */
+  assertSiteBWorks(expected: { rowsAfterInsert: number }): Promise<void>;
 }
 
 async function untilRows(nodes: readonly PgNode[], rows: number): Promise<void> {
   for (const node of nodes) {
-    await until(async () => assertEquals((await node.query(COUNT)).rows, [[`${rows}`]]) ?? true, {
+    await until(async () => assertEquals((await node.query(COUNT_ROWS)).rows, [[`${rows}`]]), {
       what: `node ${node.id} has ${rows} rows`,
       timeoutMs: BACKUP_WAIT_MS,
     });
@@ -56,31 +64,26 @@ async function untilRows(nodes: readonly PgNode[], rows: number): Promise<void> 
 }
 
 /** Inserts the first 100 rows, and adds the two nodes of site b. */
-async function addSite(cluster: PgCluster): Promise<Sites> {
-  const a = [...cluster.nodes];
+async function addSiteB(cluster: PgCluster): Promise<Sites> {
+  const siteA = [...cluster.nodes];
   await onPrimary(cluster, "create table kept (n int)", INSERT);
-  const b = [await cluster.add(3), await cluster.add(4)];
-  await untilRows(b, 100);
-  const commands = await Promise.all(cluster.nodes.map(({ agent }) => localCommandOf(agent)));
-  const inodes = (): unknown[] => b.map(({ dataDir }) => Deno.statSync(`${dataDir}/PG_VERSION`).ino);
-  const before = inodes();
+  const siteB = [await cluster.add(3), await cluster.add(4)];
+  await untilRows(siteB, 100);
+  const localCommands = await Promise.all(cluster.nodes.map(({ agent }) => localCommandOf(agent)));
+  // A clone would create new files.
+  const readInodes = (): unknown[] => siteB.map(({ dataDir }) => Deno.statSync(`${dataDir}/PG_VERSION`).ino);
+  const originalInodes = readInodes();
   return {
-    a,
-    b,
-    run: (id, line, input) => present(commands[id - 1], "a node")(line, input),
-    async assertRecovered(rows): Promise<void> {
+    siteA,
+    siteB,
+    runOn: ({ id }, command) => present(localCommands[id - 1], "a node")(command),
+    async assertSiteBWorks({ rowsAfterInsert }): Promise<void> {
       await onPrimary(cluster, INSERT);
-      await untilRows(b, rows + 100);
-      assertEquals(inodes(), before);
-      for (const { agent } of b) await cluster.transferLeadership(agent);
+      await untilRows(siteB, rowsAfterInsert);
+      assertEquals(readInodes(), originalInodes);
+      for (const { agent } of siteB) await cluster.transferLeadership(agent);
     },
   };
-}
-
-/** Kills the nodes at the same instant, so that none reacts to the loss of another. */
-async function lose(nodes: readonly PgNode[]): Promise<void> {
-  for (const { agent } of nodes) agent.freeze();
-  await Promise.all(nodes.map((node) => node.kill()));
 }
 
 async function start(nodes: readonly PgNode[]): Promise<void> {
@@ -88,202 +91,272 @@ async function start(nodes: readonly PgNode[]): Promise<void> {
   for (const { agent } of nodes) await until(async () => (await getStatus(agent)).raft, { what: "the node runs" });
 }
 
-/** Waits until a node of the old site reports this many diverged commits, and asserts that it rejects queries. */
-async function untilFencedWithCommits(node: PgNode, commits: string): Promise<void> {
-  const status = ["ctl", "--api", `${node.agent.directory}/api.sock`, "status"];
-  const expected = new RegExp(`has\\s+${commits}\\s+commits`);
-  await until(async () => assertMatch((await runMain(status)).out, expected) ?? true, {
-    what: "the status counts the diverged commits",
-  });
-  await assertRejects(() => node.query(COUNT));
+async function crashPrimaryAndFailOver(cluster: PgCluster): Promise<void> {
+  const { primary, epoch } = await cluster.untilWritable();
+  primary.killPostmaster();
+  await cluster.untilWritable(epoch);
 }
 
-function assertOutput({ code, text }: RecoverOutput, expected: number, pattern: RegExp): void {
-  assertEquals(code, expected, text);
-  assertMatch(text, pattern);
-}
-
-Deno.test("site recovery promotes the node with the most WAL, although another has the newest Raft log (R48)", () =>
-  withPgCluster(LAYOUT, async (cluster) => {
-    const { a, b, run, assertRecovered } = await addSite(cluster);
-    const [mostWal, newestLog] = [cluster.node(3), cluster.node(4)];
-    assertOutput(await run(3, RECOVER_COMMAND), 1, HAS_QUORUM);
-
-    // Only node 3 receives the next rows.
-    await newestLog.kill();
-    await onPrimary(cluster, INSERT);
-    await untilRows([mostWal], 200);
-    await mostWal.kill();
-
-    // Only node 4 receives the next Raft entry, because site a keeps its log going but sends no more WAL.
-    const { agent } = cluster.node(1);
-    okValue(await agent.client.request("POST", "/v1/pause", {}));
-    for (const node of a) Deno.kill(parseInt(await Deno.readTextFile(`${node.dataDir}/postmaster.pid`)), "SIGSTOP");
-    await start([newestLog]);
-    await until(async () => okValue(await newestLog.agent.client.put("late", "1")), { what: "node 4 has the entry" });
-    await lose(a);
-
-    // Recovery needs both nodes, and must run where the newest log is.
-    await until(async () => assertOutput(await run(4, RECOVER_COMMAND), 1, /No response from node3/) ?? true, {
-      what: "a refusal",
+/** Waits until each node reports its diverged commits, and asserts that it rejects queries. */
+async function assertFenced(nodes: readonly PgNode[], { divergedCommits }: { divergedCommits: number }): Promise<void> {
+  const report = new RegExp(`has\\s+${divergedCommits}\\s+commits`);
+  for (const node of nodes) {
+    const status = ["ctl", "--api", `${node.agent.directory}/api.sock`, "status"];
+    await until(async () => assertMatch((await runMain(status)).out, report), {
+      what: "the status counts the diverged commits",
     });
+    await assertRejects(() => node.query(COUNT_ROWS));
+  }
+}
+
+function assertRefusal({ code, text }: RecoverOutput, reason: RegExp): void {
+  assertEquals(code, EXIT_FAILURE, text);
+  assertMatch(text, reason);
+}
+
+/** Returns the ports and paths in a configuration file as flags: `listen` in `[api]` becomes `--api-listen`. */
+async function portAndPathFlags(configFile: string): Promise<string[]> {
+  const settingLine = /^(listen|data_dir|os_user|bin_dir|public_socket|read_write|read_only) = (.*)/;
+  const flags: string[] = [];
+  let section = "";
+  for (const line of (await Deno.readTextFile(configFile)).split("\n")) {
+    section = /^\[(.*)\]/.exec(line)?.[1] ?? section;
+    const [, key, value] = settingLine.exec(line) ?? [];
+    if (key) flags.push(`--${section}-${key.replace("_", "-")}=${value}`);
+  }
+  return flags;
+}
+
+/** Rejoins a node of site a with `init --replace`. Returns the command's output once the node has `rows` rows. */
+async function replaceNode(
+  cluster: PgCluster,
+  node: PgNode,
+  { flags = [], rows }: { flags?: string[]; rows: number },
+): Promise<string> {
+  await node.kill();
+  const tokenResponse = await cluster.node(3).agent.client.request("POST", "/v1/join-tokens", {});
+  const [token = ""] = joinTokensIn(JSON.stringify(tokenResponse));
+  const directory = dirname(node.agent.directory);
+  const configFile = join(directory, "pgraft.conf");
+
+  const init = `init --yes --address 127.0.0.1 --join ${token} --replace node${node.id}`.split(" ");
+  const args = [...RUN_PGRAFT, ...init, ...flags, "--dir", directory, ...await portAndPathFlags(configFile)];
+  const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), { args }).output();
+  const output = await new Blob([stdout, stderr]).text();
+  assert(success, output);
+  assertMatch(await Deno.readTextFile(configFile), /^site = a$/m);
+
+  node.restart();
+  await untilRows([node], rows);
+  return output;
+}
+
+/** Rejoins a node with `init --replace --rewind`, and asserts that it saved its WAL and was not cloned. */
+async function assertRewinds(cluster: PgCluster, node: PgNode, { rows }: { rows: number }): Promise<void> {
+  const { ino: originalInode } = await Deno.stat(node.dataDir);
+
+  const output = await replaceNode(cluster, node, { flags: ["--rewind"], rows });
+  const savedFiles = await listNames(/WAL was copied to (\S+)/.exec(output)?.[1] ?? "");
+  assert(savedFiles.some((name) => name.length === WAL_SEGMENT_NAME_LENGTH), output);
+
+  // A restart inspects the data directory again, and must accept it too.
+  await node.kill();
+  node.restart();
+  await untilRows([node], rows);
+  assertEquals((await Deno.stat(node.dataDir)).ino, originalInode, "It was cloned");
+}
+
+/** Loses site a so that only `mostWal` has the second insert, and only `newestLog` has the Raft entry for `late`. */
+async function loseSiteAUnevenly(
+  cluster: PgCluster,
+  { siteA, mostWal, newestLog }: { siteA: readonly PgNode[]; mostWal: PgNode; newestLog: PgNode },
+): Promise<void> {
+  await newestLog.kill();
+  await onPrimary(cluster, INSERT);
+  await untilRows([mostWal], 200);
+  await mostWal.kill();
+
+  // With failovers paused and its postmasters frozen, site a keeps its Raft log going but sends no more WAL.
+  okValue(await cluster.node(1).agent.client.request("POST", "/v1/pause", {}));
+  for (const { dataDir } of siteA) Deno.kill(parseInt(await Deno.readTextFile(`${dataDir}/postmaster.pid`)), "SIGSTOP");
+  await start([newestLog]);
+  await until(async () => okValue(await newestLog.agent.client.put("late", "1")), { what: "node 4 has the entry" });
+  await killAtOnce(siteA);
+}
+
+Deno.test("site recovery when one node has the most WAL and another the newest Raft log (R48)", async (t) => {
+  await withPgCluster(TWO_SITES, async (cluster) => {
+    const { siteA, siteB, runOn, assertSiteBWorks } = await addSiteB(cluster);
+    const mostWal = cluster.node(3);
+    const newestLog = cluster.node(4);
+
+    await step(t, "recover refuses while site a is running", async () => {
+      assertRefusal(await runOn(mostWal, RECOVER), HAS_QUORUM);
+    });
+
+    await loseSiteAUnevenly(cluster, { siteA, mostWal, newestLog });
+
+    await step(t, "recover refuses while a node of site b is down", async () => {
+      await until(async () => assertRefusal(await runOn(newestLog, RECOVER), /No response from node3/), {
+        what: "a refusal",
+      });
+    });
+
     await start([mostWal]);
-    assertOutput(await run(3, RECOVER_COMMAND), 1, /Run the command on node4/);
-    assertOutput(await run(4, RECOVER_COMMAND), 0, /node3 will become the primary/);
-    await assertRecovered(200);
 
-    assertEquals(okValue(await mostWal.agent.client.get("late"))?.value, "1");
-
-    // The old site keeps accepting writes until its first contact with a recovered node.
-    await lose(b);
-    await start(a);
-    await onPrimary(cluster, INSERT);
-    const reopened = await cluster.untilWritable();
-    reopened.primary.killPostmaster();
-    await cluster.untilWritable(reopened.epoch);
-    await onPrimary(cluster, INSERT);
-
-    await start(b);
-    for (const node of a) await untilFencedWithCommits(node, "2");
-    await assertRecovered(300);
-
-    // The old site is on a timeline that the cluster does not know, and that is higher than the cluster's.
-    await assertRewinds(cluster, 1, 400);
-
-    // Without its WAL, node 2 cannot be rewound, and its data directory is all that is left of those commits.
-    const wal = join(cluster.node(2).dataDir, "pg_wal");
-    for (const name of await listNames(wal)) await Deno.remove(join(wal, name), { recursive: true });
-    assertMatch(await replace(cluster, 2, "--rewind", 400), /instead of rewound[^]*previous data directory was moved/);
-  }));
-
-Deno.test("a partitioned site recovers only once, and the old site stays fenced (R48)", async (t) => {
-  await using target = await createTestRepository();
-  // Database nodes override this site.
-  const flags = { ...target.flags, "backup-test-interval": "0", "node-site": "a" };
-  await withPgCluster({ ...LAYOUT, flags }, async (cluster) => {
-    const { a, b, run, assertRecovered } = await addSite(cluster);
-    await untilRestorable(cluster);
-
-    await lose(b);
-    // Site b sees none of these terms, entries, configurations and timelines.
-    for (const { agent } of a) await cluster.transferLeadership(agent);
-    const { primary, epoch } = await cluster.untilWritable();
-    for (let n = 0; n < 200; n++) okValue(await primary.agent.client.put("unseen", `${n}`));
-
-    // A database node would add commits, for its replication role.
-    const witness = await cluster.cluster.join(5);
-    await until(async () => okValue(await primary.agent.client.request("DELETE", "/v1/nodes/5")), {
-      what: "the witness has joined and is removed",
-    });
-    await witness.kill();
-    primary.killPostmaster();
-    await cluster.untilWritable(epoch);
-
-    // One insert reaches the archive, and three more do not. Site b has none of the four.
-    await onPrimary(cluster, INSERT);
-    await untilRestorable(cluster);
-    await target.setBlocked(true);
-    for (let n = 0; n < 3; n++) await onPrimary(cluster, INSERT);
-    await lose(a);
-    await target.setBlocked(false);
-    await start(b);
-
-    await t.step("--skip-archive is refused while the archive grows", async () => {
-      const outputs: string[] = [];
-      // Only a node with the newest log gets as far as the archive.
-      for (const node of b) outputs.push(await recoverWhileArchiving(node, target.path));
-      assert(outputs.some((output) => ARCHIVE.stillGrowing.test(output)), outputs.join("\n"));
+    await step(t, "recover refuses on a node without the newest Raft log", async () => {
+      assertRefusal(await runOn(mostWal, RECOVER), /Run the command on node4/);
     });
 
-    await t.step("of two concurrent recover commands, exactly one succeeds", async () => {
-      const outputs = await Promise.all(b.map(({ id }) => run(id, `${RECOVER_COMMAND} --skip-archive`)));
-      const text = outputs.map((output) => output.text).join("\n");
-      assertEquals(outputs.map(({ code }) => code).sort(), [0, 1], text);
-      assertMatch(text, ARCHIVE.commitsSkipped);
-      assertMatch(text, /keeps accepting writes unless it is powered off/);
-      await assertRecovered(100);
-      for (const { id } of b) assertOutput(await run(id, RECOVER_COMMAND), 1, HAS_QUORUM);
-      assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
+    await step(t, "recover promotes the node with the most WAL", async () => {
+      const { code, text } = await runOn(newestLog, RECOVER);
+
+      assertEquals(code, 0, text);
+      assertMatch(text, /node3 will become the primary/);
+      await assertSiteBWorks({ rowsAfterInsert: 300 });
     });
 
-    await t.step("the old site cannot be recovered too, and rejects connections after its first contact", async () => {
-      await lose(b);
-      assertOutput(await run(1, "recover --lost 2,3,4"), 1, /has continued in archive/);
-      await start(a);
-      await start(b);
-      for (const node of a) await untilFencedWithCommits(node, "4");
-      await untilRows(b, 200);
+    await step(t, "the promoted node gets the newest Raft entry", async () => {
+      assertEquals(okValue(await mostWal.agent.client.get("late"))?.value, "1");
     });
 
-    await t.step("init --replace rejoins a node, and keeps its old data directory", async () => {
-      const text = await replace(cluster, 2, "", 200);
-      const movedTo = /data directory was moved to (\S+)/.exec(text)?.[1];
-      assert((await Deno.stat(`${movedTo}/pg_wal`)).isDirectory);
+    await step(t, "site a accepts writes until it meets a recovered node", async () => {
+      await killAtOnce(siteB);
+      await start(siteA);
+
+      await onPrimary(cluster, INSERT);
+      await crashPrimaryAndFailOver(cluster);
+      await onPrimary(cluster, INSERT);
     });
 
-    await t.step(
-      "init --replace --rewind rejoins a node, and keeps its diverged WAL",
-      () => assertRewinds(cluster, 1, 200),
-    );
+    await step(t, "site a is fenced once it meets site b", async () => {
+      await start(siteB);
+
+      await assertFenced(siteA, { divergedCommits: 2 });
+    });
+
+    await step(t, "site b continues without the diverged commits", () => assertSiteBWorks({ rowsAfterInsert: 400 }));
+
+    await step(t, "--rewind rejoins a node from an unknown timeline that is higher than the cluster's", async () => {
+      await assertRewinds(cluster, cluster.node(1), { rows: 400 });
+    });
+
+    await step(t, "--rewind clones a node that has lost its WAL, and keeps its old data directory", async () => {
+      const node = cluster.node(2);
+      const walDir = join(node.dataDir, "pg_wal");
+      for (const name of await listNames(walDir)) await Deno.remove(join(walDir, name), { recursive: true });
+
+      const output = await replaceNode(cluster, node, { flags: ["--rewind"], rows: 400 });
+
+      assertMatch(output, /instead of rewound[^]*previous data directory was moved/);
+    });
   });
 });
 
-/** Hides the newest WAL object until `recover` is watching the archive. Returns the exit code and the output. */
-async function recoverWhileArchiving(node: PgNode, repository: string): Promise<string> {
-  const newest = present(globSync(`${repository}/*/wal/*/*-*-*-*`).sort().at(-1), "a WAL object");
-  const hidden = join(repository, "hidden");
-  await Deno.rename(newest, hidden);
-  await using recovery = startWithNodeFlags(flagsOfNode(node), `pgraft ${RECOVER_COMMAND} --skip-archive`);
+/** Takes site a through Raft terms, log entries, membership changes and a timeline that site b does not see. */
+async function advanceSiteAAlone(cluster: PgCluster, siteA: readonly PgNode[]): Promise<void> {
+  for (const { agent } of siteA) await cluster.transferLeadership(agent);
+  const { primary, epoch } = await cluster.untilWritable();
+  for (let entry = 0; entry < 200; entry++) okValue(await primary.agent.client.put("unseen", `${entry}`));
+
+  // A database node would add commits, for its replication role.
+  const witness = await cluster.cluster.join(5);
+  await until(async () => okValue(await primary.agent.client.request("DELETE", "/v1/nodes/5")), {
+    what: "the witness has joined and is removed",
+  });
+  await witness.kill();
+
+  primary.killPostmaster();
+  await cluster.untilWritable(epoch);
+}
+
+/** Makes the archive seem to grow: its newest WAL object appears while `recover` watches. Returns "CODE: OUTPUT". */
+async function recoverWhileArchiveGrows(node: PgNode, { path }: TestRepository): Promise<string> {
+  const newestWal = present(globSync(`${path}/*/wal/*/*-*-*-*`).sort().at(-1), "a WAL object");
+  const hidden = join(path, "hidden");
+  await Deno.rename(newestWal, hidden);
+  await using recovery = startWithNodeFlags(flagsOfNode(node), `pgraft ${RECOVER} --skip-archive`);
   await until(() => recovery.status() ?? /Watching the WAL archive/.exec(recovery.output()), {
     what: "it reads the archive",
   });
-  await Deno.rename(hidden, newest);
+  await Deno.rename(hidden, newestWal);
   const { code } = await until(() => recovery.status(), { what: "recover exits", timeoutMs: BACKUP_WAIT_MS });
   return `${code}: ${recovery.output()}`;
 }
 
-/** Replaces a node with `init --replace`. Returns the command's output once the node has `rows` rows. */
-async function replace(cluster: PgCluster, id: number, flag: string, rows: number): Promise<string> {
-  const node = cluster.node(id);
-  await node.kill();
-  const [token = ""] = joinTokensIn(
-    JSON.stringify(await cluster.node(3).agent.client.request("POST", "/v1/join-tokens", {})),
-  );
+Deno.test("site recovery after site a has run on without site b (R48)", async (t) => {
+  await using repository = await createTestRepository();
+  // The site here is for the witness. The database nodes override it.
+  const flags = { ...repository.flags, ...NO_SCHEDULED_VERIFY, "node-site": "a" };
+  await withPgCluster({ ...TWO_SITES, flags }, async (cluster) => {
+    const { siteA, siteB, runOn, assertSiteBWorks } = await addSiteB(cluster);
+    await untilRestorable(cluster);
+    await killAtOnce(siteB);
+    await advanceSiteAAlone(cluster, siteA);
 
-  // Pass the node's current ports and paths to init, as flags.
-  const file = join(dirname(node.agent.directory), "pgraft.conf");
-  let section = "";
-  const flags = (await Deno.readTextFile(file)).split("\n").flatMap((line) => {
-    section = /^\[(.*)\]/.exec(line)?.[1] ?? section;
-    const [, key, value] = /^(listen|data_dir|os_user|bin_dir|public_socket|read_write|read_only) = (.*)/.exec(line) ??
-      [];
-    return key ? [`--${section}-${key.replace("_", "-")}=${value}`] : [];
+    // Site b misses four inserts. The first reaches the archive, and the other three do not.
+    await onPrimary(cluster, INSERT);
+    await untilRestorable(cluster);
+    await repository.setBlocked(true);
+    for (let insert = 0; insert < 3; insert++) await onPrimary(cluster, INSERT);
+    await killAtOnce(siteA);
+    await repository.setBlocked(false);
+    await start(siteB);
+
+    await t.step("recover --skip-archive refuses while the archive grows", async () => {
+      // Only a node with the newest Raft log gets as far as the archive, and either may be that node.
+      const outputs: string[] = [];
+      for (const node of siteB) outputs.push(await recoverWhileArchiveGrows(node, repository));
+
+      assert(outputs.some((output) => ARCHIVE.stillGrowing.test(output)), outputs.join("\n"));
+    });
+
+    const recoveryOutput = await step(t, "of two concurrent recover commands, exactly one succeeds", async () => {
+      const results = await Promise.all(siteB.map((node) => runOn(node, `${RECOVER} --skip-archive`)));
+
+      const output = results.map(({ text }) => text).join("\n");
+      assertEquals(results.map(({ code }) => code).sort(), [0, EXIT_FAILURE], output);
+      return output;
+    });
+
+    await t.step("recover warns of the skipped commits and of the old site", () => {
+      assertMatch(recoveryOutput, ARCHIVE.commitsSkipped);
+      assertMatch(recoveryOutput, /keeps accepting writes unless it is powered off/);
+    });
+
+    await step(t, "site b continues without the missed inserts", () => assertSiteBWorks({ rowsAfterInsert: 200 }));
+
+    await t.step("a repeated recover refuses on both nodes", async () => {
+      for (const node of siteB) assertRefusal(await runOn(node, RECOVER), HAS_QUORUM);
+    });
+
+    await t.step("site b archives without missing WAL", async () => {
+      assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
+    });
+
+    await killAtOnce(siteB);
+
+    await t.step("recover refuses on site a, because it finds the archive of site b", async () => {
+      assertRefusal(await runOn(cluster.node(1), "recover --lost 2,3,4"), /has continued in archive/);
+    });
+
+    await t.step("site a is fenced once it meets site b, which keeps its own rows", async () => {
+      await start(siteA);
+      await start(siteB);
+
+      await assertFenced(siteA, { divergedCommits: 4 });
+      await untilRows(siteB, 200);
+    });
+
+    await t.step("init --replace keeps the old data directory of the node that it rejoins", async () => {
+      const output = await replaceNode(cluster, cluster.node(2), { rows: 200 });
+
+      const movedTo = /data directory was moved to (\S+)/.exec(output)?.[1];
+      assert((await Deno.stat(`${movedTo}/pg_wal`)).isDirectory);
+    });
+
+    await t.step("init --replace --rewind keeps the diverged WAL of the node that it rejoins", async () => {
+      await assertRewinds(cluster, cluster.node(1), { rows: 200 });
+    });
   });
-
-  const args = `init --yes --address 127.0.0.1 --join ${token} --replace node${id} ${flag} --dir`.split(/ +/);
-  const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: [...RUN_PGRAFT, ...args, dirname(file), ...flags],
-  }).output();
-  const text = await new Blob([stdout, stderr]).text();
-  assert(success, text);
-  assertMatch(await Deno.readTextFile(file), /^site = a$/m);
-
-  node.restart();
-  await untilRows([node], rows);
-  return text;
-}
-
-/** Replaces a node with `--rewind`, and asserts that it saved its WAL and was not cloned. */
-async function assertRewinds(cluster: PgCluster, id: number, rows: number): Promise<void> {
-  const { dataDir } = cluster.node(id);
-  const { ino } = await Deno.stat(dataDir);
-  const aside = /WAL was copied to (\S+)/.exec(await replace(cluster, id, "--rewind", rows))?.[1] ?? "";
-  const segmentNameLength = 24;
-  assert((await listNames(aside)).some((name) => name.length === segmentNameLength));
-
-  // A restart inspects the data directory again, and must accept it too.
-  await cluster.node(id).kill();
-  cluster.node(id).restart();
-  await untilRows([cluster.node(id)], rows);
-  assertEquals((await Deno.stat(dataDir)).ino, ino, "It was cloned");
-}
+});

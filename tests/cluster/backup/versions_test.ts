@@ -1,46 +1,68 @@
-import { losesTheSite, makesIncrementalBackup, restoresAlone } from "./steps.ts";
+/**
+ * Tests the worst case on each major version of PostgreSQL, and on S3: the primary fails while the repository is
+ * unavailable, the archive catches up, and then all nodes are lost. A restore must have every row that the cluster
+ * had reported as restorable.
+ *
+ * @module
+ */
 import { BACKUP_WAIT_MS, createTestRepository, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server, writeS3Credentials } from "../../kits/s3/mod.ts";
+import { losesTheSite, makesIncrementalBackup, restoresAlone } from "./steps.ts";
+import { NO_SCHEDULED_VERIFY, step } from "./support.ts";
 
-/** Takes backups, loses all nodes after a failover with a blocked repository, and restores from the archive. */
-async function assertRestoresAfterSiteLoss(
+const POSTGRES_MAJORS = [16, 17, 18, 19];
+/** After its outage, S3 mishandles a random third of this many requests. */
+const FAULTY_REQUEST_COUNT = 30;
+
+/** Runs that scenario as steps, in order. `setBlocked` starts and ends the repository's outage. */
+async function runSiteLossSteps(
+  t: Deno.TestContext,
   flags: Record<string, string>,
   setBlocked: (isBlocked: boolean) => Promise<void> | void,
 ): Promise<void> {
-  const options = { flags: { ...flags, "backup-test-interval": "0" }, readyTimeoutMs: BACKUP_WAIT_MS };
-  const { content, rows } = await withPgCluster(options, async (cluster) => {
+  const options = { flags: { ...flags, ...NO_SCHEDULED_VERIFY }, readyTimeoutMs: BACKUP_WAIT_MS };
+
+  const { tablesFingerprint, archivedRows } = await withPgCluster(options, async (cluster) => {
     await untilRestorable(cluster);
-    const content = await makesIncrementalBackup(cluster);
-    await runBackupCtl(cluster, "verify");
-    return { content, rows: await losesTheSite(cluster, setBlocked) };
+
+    const tablesFingerprint = await step(t, "an incremental backup stores only changes", () => {
+      return makesIncrementalBackup(cluster);
+    });
+    await step(t, "the incremental backup passes a test restore", () => runBackupCtl(cluster, "verify"));
+    const archivedRows = await step(t, "the archive catches up after a failover during an outage", () => {
+      return losesTheSite(cluster, setBlocked);
+    });
+
+    return { tablesFingerprint, archivedRows };
   });
 
-  await restoresAlone(options, rows, content);
+  await step(t, "a restore on a new node has every archived row", async () => {
+    await restoresAlone(options, archivedRows, tablesFingerprint);
+  });
 }
 
-for (const major of [16, 17, 18, 19]) {
-  Deno.test(`a lost site is restored with every archived row on PostgreSQL ${major}`, async () => {
+for (const major of POSTGRES_MAJORS) {
+  Deno.test(`a lost cluster is restored on PostgreSQL ${major}`, async (t) => {
     await using repository = await createTestRepository();
-    await assertRestoresAfterSiteLoss({
-      ...repository.encryptedFlags,
-      "postgresql-version": String(major),
-      "postgresql-from-npm": "true",
-    }, repository.setBlocked);
+    const flags = { ...repository.encryptedFlags, "postgresql-version": String(major), "postgresql-from-npm": "true" };
+
+    await runSiteLossSteps(t, flags, repository.setBlocked);
   });
 }
 
-Deno.test("a lost site is restored with every archived row from S3, after an outage and with random faults", async () => {
+Deno.test("a lost cluster is restored from an unreliable S3 server", async (t) => {
   await using repository = await createTestRepository();
   await using s3 = await startS3Server();
-  const credentials = await writeS3Credentials(s3, repository.root);
-  const faultyRequestCount = 30;
-
-  await assertRestoresAfterSiteLoss({
+  const flags = {
     ...repository.encryptedFlags,
     "backup-repository": `s3://${s3.bucket}/shop`,
     "backup-s3-endpoint": s3.endpoint,
     "backup-s3-region": s3.region,
-    "backup-s3-credentials-file": credentials,
-  }, (isBlocked) => isBlocked ? s3.setFault("away") : s3.setFault("random mix", faultyRequestCount));
+    "backup-s3-credentials-file": await writeS3Credentials(s3, repository.root),
+  };
+  const setBlocked = (isBlocked: boolean): void =>
+    isBlocked ? s3.setFault("away") : s3.setFault("random mix", FAULTY_REQUEST_COUNT);
+
+  await runSiteLossSteps(t, flags, setBlocked);
 });

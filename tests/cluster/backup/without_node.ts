@@ -1,3 +1,8 @@
+/**
+ * Runs `pgraft` and PostgreSQL's own programs as on a machine that has the backup repository and its key, but no node.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { dirname, join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
@@ -7,7 +12,10 @@ import { chownToNodeUser } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, type TestRepository } from "../../kits/postgres/backup_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
-/** Runs a script as a user who has the repository, the key and PostgreSQL, but no node. Expects the exit `code`. */
+/**
+ * Runs a shell script as the nodes' OS user in `repository.root`, asserts its exit code, and returns its output. `psql`
+ * connects to a server whose socket is in that directory. Call {@linkcode installProgram} first.
+ */
 export async function runWithoutNode(repository: TestRepository, script: string, code = 0): Promise<string> {
   const account = nodeAccount();
   const ended = await new Deno.Command("sh", {
@@ -31,7 +39,7 @@ export async function runWithoutNode(repository: TestRepository, script: string,
   return text;
 }
 
-/** Puts `pgraft` on the path of that user, who may not be able to read the sources. */
+/** Puts a bundled `pgraft` on the scripts' PATH, because their user may not be able to read the sources. */
 export async function installProgram({ root }: TestRepository): Promise<void> {
   const bin = join(root, "bin");
   await bundleProgram(bin);

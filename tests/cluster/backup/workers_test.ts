@@ -1,9 +1,10 @@
 /**
- * Tests jobs that are interrupted while their worker processes run.
+ * Tests jobs that are interrupted while their worker processes run. A job is a backup or a test restore, which restores
+ * the newest backup into a scratch directory and starts a server on it. The steps run in order on one node.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertGreater, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, listPids, parseProcessStat, pathExists, present, sendSignal } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -13,6 +14,7 @@ import {
   createTestRepository,
   onPrimary,
   runBackupCtl,
+  type TestRepository,
   untilBackups,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
@@ -21,99 +23,157 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { commandLineOf, pidsInDirectory, postmasterIn, readOrEmpty } from "../../kits/postgres/processes.ts";
 import { LONG_TIMEOUT_FLAGS, post } from "../../kits/postgres/scenario_kit.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
+import { NO_SCHEDULED_VERIFY, restorableArchiveId } from "./support.ts";
 
-/** Counts the sessions that a running base backup holds. */
-const BACKUP_SESSIONS = "select count(*) from pg_stat_activity where query ~ 'block_size' and pid <> pg_backend_pid()";
+/** Counts the sessions that a running base backup holds. Their last query mentions `block_size`. */
+const COUNT_BACKUP_SESSIONS =
+  "select count(*) from pg_stat_activity where query ~ 'block_size' and pid <> pg_backend_pid()";
 
 function killWorkers(cluster: PgCluster): void {
-  const { pid } = cluster.node(1).agent.process();
-  const workers = listPids().filter((candidate) =>
-    commandLineOf(candidate).includes("backup-worker") &&
-    parseProcessStat(readOrEmpty(`/proc/${candidate}/stat`)).parent === pid
+  const { pid: nodePid } = cluster.node(1).agent.process();
+  const workers = listPids().filter((pid) =>
+    commandLineOf(pid).includes("backup-worker") &&
+    parseProcessStat(readOrEmpty(`/proc/${pid}/stat`)).parent === nodePid
   );
-  assert(workers.length > 0);
+  assertGreater(workers.length, 0);
   for (const worker of workers) sendSignal(worker, "SIGKILL");
 }
 
-function cancelJob(cluster: PgCluster): Promise<string> {
-  return runCtl(cluster, "backup cancel");
-}
-
-/** Each way to interrupt a job, and the reason that the job then shows. */
-const INTERRUPTIONS = {
-  "that is cancelled": [cancelJob, /The job was canceled/],
-  "whose workers are killed": [killWorkers, /SIGKILL/],
-} as const;
-
-async function reasonOfFailure(cluster: PgCluster): Promise<string> {
+/** Waits until the newest job has failed, and returns its reason. */
+async function untilJobFails(cluster: PgCluster): Promise<string> {
   const { jobs } = await untilBackups(cluster, "the job has failed", ({ jobs }) => jobs.at(-1)?.state === "failed");
   return present(jobs.at(-1), "a job").text;
 }
 
-Deno.test("an interrupted job leaves nothing behind", async (t) => {
+async function runBackupSteps(t: Deno.TestContext, cluster: PgCluster, repository: TestRepository): Promise<void> {
+  const backupsDir = join(repository.path, await restorableArchiveId(cluster), "base");
+
+  /** Starts a full backup, and returns its directory once it has stored a part and holds a session. */
+  const startBackup = async (): Promise<string> => {
+    await post(cluster.node(1), "/v1/backup-job", { kind: "full" });
+    const { jobs } = await untilBackups(cluster, "the job runs", ({ jobs }) => jobs.at(-1)?.state === "running");
+    const backupDir = join(backupsDir, present(jobs.at(-1), "a job").id);
+    await until(async () => (await listNames(backupDir))[0] ?? null, { what: "a part is stored" });
+    assertEquals(await onPrimary(cluster, COUNT_BACKUP_SESSIONS), "1");
+    return backupDir;
+  };
+  const untilCleanedUp = async (backupDir: string): Promise<void> => {
+    await until(async () => assertEquals(await onPrimary(cluster, COUNT_BACKUP_SESSIONS), "0"), {
+      what: "its session ends",
+    });
+    await until(async () => assertEquals(await listNames(backupDir), []), { what: "its parts are removed" });
+  };
+
+  // The rate limit keeps a backup running long enough to interrupt it.
+  await runCtl(cluster, "config set backup.max_rate=1MB");
+
+  await t.step("a canceled backup leaves no object and no session", async () => {
+    const backupDir = await startBackup();
+
+    await runCtl(cluster, "backup cancel");
+
+    assertMatch(await untilJobFails(cluster), /The job was canceled/);
+    await untilCleanedUp(backupDir);
+  });
+
+  await t.step("a backup whose workers are killed leaves no object and no session", async () => {
+    const backupDir = await startBackup();
+
+    killWorkers(cluster);
+
+    assertMatch(await untilJobFails(cluster), /SIGKILL/);
+    await untilCleanedUp(backupDir);
+  });
+
+  await runCtl(cluster, "config set backup.max_rate=0");
+}
+
+/** Takes a backup whose restored server stays in recovery, at the first commit after the backup. */
+async function createStallingBackup(cluster: PgCluster): Promise<void> {
+  await onPrimary(cluster, "alter system set recovery_min_apply_delay = '1h'");
+  await runBackupCtl(cluster, "create");
+  await onPrimary(cluster, "alter system reset recovery_min_apply_delay", "create table later ()");
+  await untilRestorable(cluster);
+}
+
+/** An inconclusive test restore says nothing about the backup, so it is a warning and not a problem. */
+async function assertInconclusive(cluster: PgCluster): Promise<void> {
+  const { health, warnings } = await untilRestorable(cluster);
+  assertMatch(warnings.join(), BACKUP.testInconclusive);
+  assertEquals(health?.problems, []);
+}
+
+async function runTestRestoreSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
+  const node = cluster.node(1);
+  await createStallingBackup(cluster);
+  const scratchDir = `${await Deno.realPath(node.dataDir)}.pgraft-test`;
+
+  /** Starts a test restore, and returns the PIDs of its server's processes. */
+  const startTestRestore = async (): Promise<number[]> => {
+    await post(node, "/v1/backup-job", { kind: "test" });
+    await until(() => postmasterIn(scratchDir), { what: "the restored server runs", timeoutMs: BACKUP_WAIT_MS });
+    return pidsInDirectory(scratchDir);
+  };
+  /** Waits until the restored server replays WAL, and returns the PID of the process that does. */
+  const untilStartupProcess = (): Promise<number> =>
+    until(() => pidsInDirectory(scratchDir).find((pid) => commandLineOf(pid).includes("startup")) ?? null, {
+      what: "the restored server replays",
+      timeoutMs: BACKUP_WAIT_MS,
+    });
+  const untilCleanedUp = async (serverPids: readonly number[]): Promise<void> => {
+    await until(async () => !await pathExists(scratchDir) || null, { what: "its files are removed" });
+    const stillRunning = serverPids.filter((pid) => commandLineOf(pid) !== "");
+    assertEquals(stillRunning, []);
+  };
+
+  await t.step("a canceled test restore leaves no file and no server", async () => {
+    const serverPids = await startTestRestore();
+
+    await runCtl(cluster, "backup cancel");
+
+    assertMatch(await untilJobFails(cluster), /The job was canceled/);
+    await untilCleanedUp(serverPids);
+  });
+
+  await t.step("a test restore whose workers are killed leaves no file and no server", async () => {
+    const serverPids = await startTestRestore();
+
+    killWorkers(cluster);
+
+    assertMatch(await untilJobFails(cluster), /SIGKILL/);
+    await untilCleanedUp(serverPids);
+  });
+
+  await t.step("a test restore whose postmaster is killed is inconclusive", async () => {
+    await startTestRestore();
+    await untilStartupProcess();
+
+    sendSignal(present(postmasterIn(scratchDir), "a postmaster"), "SIGKILL");
+
+    assertMatch(await untilJobFails(cluster), /SIGKILL/);
+    await assertInconclusive(cluster);
+  });
+
+  await t.step("a test restore whose startup process is killed is inconclusive", async () => {
+    await startTestRestore();
+    const startupPid = await untilStartupProcess();
+
+    sendSignal(startupPid, "SIGKILL");
+
+    assertMatch(await untilJobFails(cluster), /SIGKILL/);
+    await assertInconclusive(cluster);
+  });
+}
+
+Deno.test("interrupted backup jobs", async (t) => {
   await using repository = await createTestRepository();
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
   const command = await commandWithWorkers(repository.root);
   await withPgCluster({ size: 1, command, flags }, async (cluster) => {
-    const node = cluster.node(1);
-    const base = join(repository.path, present((await untilRestorable(cluster)).archive, "an archive").id, "base");
+    await runBackupSteps(t, cluster, repository);
+    await runTestRestoreSteps(t, cluster);
 
-    // The rate limit keeps a backup running long enough to interrupt it.
-    await runCtl(cluster, "config set backup.max_rate=1MB");
-    for (const [name, [interrupt, reason]] of Object.entries(INTERRUPTIONS)) {
-      await t.step(`a backup ${name} leaves no object and no session`, async () => {
-        await post(node, "/v1/backup-job", { kind: "full" });
-        const { jobs } = await untilBackups(cluster, "the job runs", ({ jobs }) => jobs.at(-1)?.state === "running");
-        const folder = join(base, present(jobs.at(-1), "a job").id);
-        await until(async () => (await listNames(folder))[0] ?? null, { what: "a part is stored" });
-        assertEquals(await onPrimary(cluster, BACKUP_SESSIONS), "1");
-
-        await interrupt(cluster);
-        assertMatch(await reasonOfFailure(cluster), reason);
-        await until(async () => await onPrimary(cluster, BACKUP_SESSIONS) === "0" || null, {
-          what: "its session ends",
-        });
-        await until(async () => (await listNames(folder)).length === 0 || null, { what: "its parts are removed" });
-      });
-    }
-    await runCtl(cluster, "config set backup.max_rate=0");
-
-    // This keeps the restored server in recovery, at the first commit after the backup.
-    await onPrimary(cluster, "alter system set recovery_min_apply_delay = '1h'");
-    await runBackupCtl(cluster, "create");
-    await onPrimary(cluster, "alter system reset recovery_min_apply_delay", "create table later ()");
-    await untilRestorable(cluster);
-    const scratch = `${await Deno.realPath(node.dataDir)}.pgraft-test`;
-    for (const [name, [interrupt, reason]] of Object.entries(INTERRUPTIONS)) {
-      await t.step(`a test restore ${name} leaves no file and no server`, async () => {
-        await post(node, "/v1/backup-job", { kind: "test" });
-        await until(() => postmasterIn(scratch), { what: "the restored server runs", timeoutMs: BACKUP_WAIT_MS });
-        const processes = pidsInDirectory(scratch);
-
-        await interrupt(cluster);
-        assertMatch(await reasonOfFailure(cluster), reason);
-        await until(async () => !await pathExists(scratch) || null, { what: "its files are removed" });
-        assertEquals(processes.filter((pid) => commandLineOf(pid) !== ""), []);
-      });
-    }
-
-    for (const victim of ["postmaster", "startup"]) {
-      await t.step(`a test restore whose ${victim} process is killed is inconclusive`, async () => {
-        await post(node, "/v1/backup-job", { kind: "test" });
-        const findStartup = (): number | null =>
-          pidsInDirectory(scratch).find((pid) => commandLineOf(pid).includes("startup")) ?? null;
-        const startup = await until(findStartup, { what: "the restored server replays", timeoutMs: BACKUP_WAIT_MS });
-
-        sendSignal(victim === "startup" ? startup : present(await postmasterIn(scratch), "a postmaster"), "SIGKILL");
-
-        assertMatch(await reasonOfFailure(cluster), /SIGKILL/);
-        const { health, warnings } = await untilRestorable(cluster);
-        assertMatch(warnings.join(), BACKUP.testInconclusive);
-        assertEquals(health?.problems, []);
-      });
-    }
-
-    await t.step("the next backup and its test succeed", async () => {
+    await t.step("the next backup passes its test restore", async () => {
       await runBackupCtl(cluster, "create");
       await runBackupCtl(cluster, "verify");
     });
