@@ -1,23 +1,34 @@
 /**
- * Runs the crash, rejoin and impersonation scenarios as steps on one shared cluster.
+ * Runs the main failover scenarios. Those of each test share one cluster and run in order, to save cluster starts.
+ *
+ * A scenario injects a fault while clients insert numbered rows into a ledger table. Afterwards, every acknowledged row
+ * must exist exactly once, and exactly one server must accept writes.
  *
  * @module
  */
 import { EVENTS, STATES, testCells } from "../../kits/matrix/mod.ts";
 import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { assertLedgerDetectsDamage, CRASH_SCENARIOS } from "./crashes.ts";
-import { REJOIN_SCENARIOS } from "./rejoin.ts";
 import { IMPOSTOR_ROLE, IMPOSTOR_SCENARIOS } from "./impostors.ts";
+import { REJOIN_SCENARIOS } from "./rejoin.ts";
 
-// Each pair is a state to put a single-node cluster in, and the event that then strikes it.
-testCells("clients can do what they could on a plain PostgreSQL after", 1, [
+const NODE_COUNT = 1;
+
+// Each pair is a difficult state to put PostgreSQL in, and the event that then strikes it. The same pair runs on a
+// plain PostgreSQL server, which shows what clients should still be able to do.
+testCells("clients can do what they could on a plain PostgreSQL after", NODE_COUNT, [
   [STATES.subtransactions, EVENTS.backendKilled],
   [STATES.wraparound, EVENTS.cleanRestart],
   [STATES.superuserDefaults, EVENTS.backendKilled],
 ]);
 
-testOnCluster("no acknowledged row is lost when", { hba: [`host replication ${IMPOSTOR_ROLE} 127.0.0.1/32 trust`] }, [
+/** Lets the role that poses as a standby connect for replication. */
+const IMPOSTOR_HBA_RULE = `host replication ${IMPOSTOR_ROLE} 127.0.0.1/32 trust`;
+
+testOnCluster("no acknowledged row is lost when", { hba: [IMPOSTOR_HBA_RULE] }, [
+  // Under heavy load, a crash hits commits in flight.
   ...stepsUnderLoad(CRASH_SCENARIOS, "heavy"),
-  ...stepsUnderLoad([...REJOIN_SCENARIOS, ...IMPOSTOR_SCENARIOS]),
+  ...stepsUnderLoad(REJOIN_SCENARIOS, "light"),
+  ...stepsUnderLoad(IMPOSTOR_SCENARIOS, "light"),
   ["(control: the ledger check detects lost rows)", assertLedgerDetectsDamage],
 ]);

@@ -1,15 +1,19 @@
 /**
- * Tests compound failures, and agents that die during a failover. `runScenarios()` runs each scenario as a step under
- * write load, and then checks that no acknowledged row is lost.
+ * Tests compound failures, and agents that die during a failover. An agent is a node's pgraft process.
+ *
+ * `runScenarios()` runs each scenario as a step while clients write, and then checks that no acknowledged row is lost.
+ * The scenarios share a cluster, so each leaves all nodes running. `scenario.before` has the primary and the epoch
+ * before the fault. A failover selects a winner among the nodes, and promotes it in a new epoch.
  *
  * @module
  */
-import { assert } from "@std/assert";
+import { assertEquals, assertNotEquals, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import {
   CHANGE_TIMEOUT_MS,
+  type FaultUnderLoad,
   type PgTestScenario,
   runScenarios,
   untilFailedOver,
@@ -17,38 +21,46 @@ import {
 import { connectPostgres } from "../../kits/postgres/wire.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
-const SCENARIOS: readonly PgTestScenario[] = [
+/** Commits through a node's router, which unlike a direct connection never chooses a former primary. */
+async function writeThroughRouter(cluster: PgCluster, node: PgNode): Promise<void> {
+  using client = await connectPostgres({ address: present(cluster.routers()[node.id - 1], "its router") });
+  await client.query("select pg_logical_emit_message(true, 'test', 'a write')", CHANGE_TIMEOUT_MS);
+}
+
+async function untilRejectsQueries(node: PgNode): Promise<void> {
+  await until(() => assertRejects(() => node.query("select 1")), { what: `node ${node.id} rejects connections` });
+}
+
+const COMPOUND_FAILURES: readonly PgTestScenario[] = [
   ["the primary's agent is killed and stays down", async (scenario) => {
     const { primary } = scenario.before;
-    await primary.killAgent();
 
+    await primary.killAgent();
     const next = await untilFailedOver(scenario);
-    assert(next.primary !== primary);
-    // The guard stops PostgreSQL (R8).
+
+    assertNotEquals(next.primary.id, primary.id);
+    // A watchdog process stops PostgreSQL when its agent is gone (R8).
     await primary.stopped();
     primary.restart();
   }],
-  ["the primary's agent is frozen and later resumes", async (scenario) => {
-    const { primary } = scenario.before;
-    primary.agent.freeze();
+  ["the primary's agent is frozen and later resumes", async ({ cluster, before }) => {
+    before.primary.agent.freeze();
     try {
-      const next = await scenario.cluster.untilWritable(scenario.before.epoch);
-      assert(next.primary !== primary);
-      // The ledger connects directly, and may choose the old primary until that fences itself. A router never does.
-      using client = await connectPostgres({
-        address: present(scenario.cluster.routers()[next.primary.id - 1], "its router"),
-      });
-      await client.query("select pg_logical_emit_message(true, 'test', 'a write')", CHANGE_TIMEOUT_MS);
+      const next = await cluster.untilWritable(before.epoch);
+
+      assertNotEquals(next.primary.id, before.primary.id);
+      // The writing clients connect directly, and may choose the old primary until that fences itself.
+      await writeThroughRouter(cluster, next.primary);
     } finally {
-      primary.thaw();
+      before.primary.thaw();
     }
   }],
   ["two primaries die one after the other", async (scenario) => {
-    const { cluster, before } = scenario;
-    await before.primary.kill();
-    const second = await untilFailedOver(scenario);
+    const { cluster, before: first } = scenario;
 
-    before.primary.restart();
+    await first.primary.kill();
+    const second = await untilFailedOver(scenario);
+    first.primary.restart();
     await cluster.settled();
 
     await second.primary.kill();
@@ -56,104 +68,95 @@ const SCENARIOS: readonly PgTestScenario[] = [
     second.primary.restart();
   }],
   ["a new primary dies before the old one is back", async (scenario) => {
-    const { cluster, before } = scenario;
-    await before.primary.kill();
-    const second = await cluster.untilWritable(before.epoch);
+    const { cluster, before: first } = scenario;
+
+    await first.primary.kill();
+    const second = await cluster.untilWritable(first.epoch);
 
     second.primary.killPostmaster();
     await untilFailedOver({ ...scenario, before: second });
-    before.primary.restart();
+    first.primary.restart();
   }],
-  ["both standbys are frozen for a while", async (scenario) => {
-    const { cluster, before } = scenario;
+  ["both standbys are frozen until the primary fences itself", async ({ cluster, before }) => {
     const standbys = await cluster.standbys();
-    const [first] = standbys;
-    assert(first);
+    assertEquals(standbys.length, 2);
 
     for (const standby of standbys) standby.freeze();
     try {
-      await untilFenced(before.primary);
+      // A primary rejects clients if no standby confirms commits and no Raft leader is known (R28).
+      await untilRejectsQueries(before.primary);
     } finally {
       for (const standby of standbys) standby.thaw();
     }
   }],
 ];
 
-/** Waits for the fence: a primary closes to clients if no standby confirms commits and no leader is known (R28). */
-async function untilFenced(node: PgNode): Promise<void> {
-  await until(async () => {
-    try {
-      await node.query("select 1");
-      return null;
-    } catch {
-      return true;
-    }
-  }, { what: `node ${node.id} rejects connections` });
+Deno.test("no acknowledged row is lost in compound failures:", async (t) => {
+  await withPgCluster({}, (cluster) => runScenarios(t, cluster, COMPOUND_FAILURES));
+});
+
+/** Returns a function that gives what a node's agent has logged since this call. */
+function watchLogs(nodes: readonly PgNode[]): (node: PgNode) => string {
+  const offsets = new Map(nodes.map((node) => [node, node.agent.process().output().length]));
+  return (node) => node.agent.process().output().slice(offsets.get(node));
 }
 
-Deno.test("no acknowledged row is lost in compound failures:", (t) =>
-  withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
-
-/** Waits until an epoch after `since` is granted, and returns the winner. */
-async function untilGranted(cluster: PgCluster, since: number): Promise<PgNode> {
+/** Waits until a failover after this epoch has selected its winner, and returns that node. */
+async function untilWinnerSelected(cluster: PgCluster, sinceEpoch: number): Promise<PgNode> {
   return await until(async () => {
-    const [record] = await cluster.history();
-    return record && record.epoch > since && record.to !== 0 ? cluster.node(record.to) : null;
-  }, { what: "an epoch is granted" });
+    const [newestChange] = await cluster.history();
+    // `to` is the winner's ID, or 0 until there is one.
+    const isSelected = newestChange && newestChange.epoch > sinceEpoch && newestChange.to !== 0;
+    return isSelected ? cluster.node(newestChange.to) : null;
+  }, { what: "a winner is selected" });
 }
 
-/** What the winner logs between its selection and accepting connections. */
-const WINNER_LOG_LINES = [
-  AGENT.synchronousStandbysSet,
-  AGENT.promoted,
-  /code=test_commit_confirmed/,
-  /code=accepting_connections role=primary/,
-];
-
-const WINNER_AGENT_DEATHS: readonly PgTestScenario[] = WINNER_LOG_LINES.map((logLine) => [
-  `the winner's agent dies after logging ${logLine}`,
-  async (scenario) => {
+/** Returns a scenario that kills the primary, and then the winner's agent as soon as that logs the line. */
+function killWinnerAgentAfter(logLine: RegExp): (scenario: FaultUnderLoad) => Promise<void> {
+  return async (scenario) => {
     const { cluster, before } = scenario;
-    const logOffsets = new Map(cluster.nodes.map((node) => [node, node.agent.process().output().length]));
-
+    const newLogOf = watchLogs(cluster.nodes);
     await before.primary.kill();
-    const winner = await untilGranted(cluster, before.epoch);
-    await until(() => {
-      const output = winner.agent.process().output();
-      return logLine.test(output.slice(logOffsets.get(winner))) || null;
-    }, { what: `node ${winner.id} logs ${logLine}` });
+    const winner = await untilWinnerSelected(cluster, before.epoch);
+    await until(() => logLine.exec(newLogOf(winner)), { what: `node ${winner.id} logs ${logLine}` });
 
     await winner.killAgent();
     before.primary.restart();
     winner.restart();
+
     await untilFailedOver(scenario);
-  },
-]);
+  };
+}
 
-/** Scenarios that kill the agent that decides the failover or follows the winner. */
-const OTHER_AGENT_DEATHS: readonly PgTestScenario[] = [
-  /code=failover_started|code=primary_change_started/,
-  /code=primary_selected/,
-  /code=replication_started/,
-].map((logLine) => [
-  `an agent dies after logging ${logLine}`,
-  async (scenario) => {
+/** Returns a scenario that kills the primary, and then whichever agent first logs the line. */
+function killAnyAgentAfter(logLine: RegExp): (scenario: FaultUnderLoad) => Promise<void> {
+  return async (scenario) => {
     const { cluster, before } = scenario;
-    const others = cluster.nodes.filter((node) => node !== before.primary);
-    const logOffsets = new Map(others.map((node) => [node, node.agent.process().output().length]));
-
+    const survivors = cluster.nodes.filter((node) => node !== before.primary);
+    const newLogOf = watchLogs(survivors);
     await before.primary.kill();
-    const victim = await until(
-      () => others.find((node) => logLine.test(node.agent.process().output().slice(logOffsets.get(node)))) ?? null,
-      { what: `a node logs ${logLine}` },
-    );
+    const victim = await until(() => survivors.find((node) => logLine.test(newLogOf(node))) ?? null, {
+      what: `a node logs ${logLine}`,
+    });
 
     await victim.killAgent();
     victim.restart();
     before.primary.restart();
-    await untilFailedOver(scenario);
-  },
-]);
 
-Deno.test("no acknowledged row is lost when an agent dies at any stage of a failover:", (t) =>
-  withPgCluster({}, (cluster) => runScenarios(t, cluster, [...WINNER_AGENT_DEATHS, ...OTHER_AGENT_DEATHS])));
+    await untilFailedOver(scenario);
+  };
+}
+
+const AGENT_DEATHS: readonly PgTestScenario[] = [
+  ["the winner's, after it has set its synchronous standbys", killWinnerAgentAfter(AGENT.synchronousStandbysSet)],
+  ["the winner's, after the promotion", killWinnerAgentAfter(AGENT.promoted)],
+  ["the winner's, after a standby has confirmed a commit", killWinnerAgentAfter(/code=test_commit_confirmed/)],
+  ["the winner's, once it accepts connections", killWinnerAgentAfter(/code=accepting_connections role=primary/)],
+  ["the one that has started the failover", killAnyAgentAfter(/code=failover_started|code=primary_change_started/)],
+  ["the one that has selected the winner", killAnyAgentAfter(/code=primary_selected/)],
+  ["a standby's, once it follows the winner", killAnyAgentAfter(/code=replication_started/)],
+];
+
+Deno.test("no acknowledged row is lost when an agent dies during a failover:", async (t) => {
+  await withPgCluster({}, (cluster) => runScenarios(t, cluster, AGENT_DEATHS));
+});

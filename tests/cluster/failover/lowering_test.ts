@@ -1,10 +1,13 @@
 /**
- * Tests lowering `max_connections`, which may not be lower on a hot standby than on its primary. The winner of the
- * switchover therefore restarts without hot standby before its promotion, and is killed at each stage of that.
+ * Tests lowering `max_connections`, which may not be lower on a hot standby than on its primary. A switchover applies
+ * the lower limit: its winner, the standby to be promoted, restarts without hot standby first.
+ *
+ * The scenarios kill the winner at each stage of that: either only its agent, the pgraft process, or its whole node.
+ * They run in order on one cluster while clients write, so each lowers the limit further.
  *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import {
@@ -16,83 +19,69 @@ import {
 } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
-/** The initial `max_connections`. Each scenario lowers it by ten. */
-const INITIAL_CONNECTIONS = 150;
+const INITIAL_LIMIT = 150;
 
-/** Lowers `max_connections`, which standbys must match, and starts the switchover that applies it. */
-async function lowerAndSwitchOver(
-  { before: { primary } }: FaultUnderLoad,
-  connections: number,
-): Promise<() => Promise<unknown>> {
-  const parameters = { max_connections: connections };
-  const answer = await post(primary, "/v1/config", { parameters });
-  assert(answer.kind === "ok", JSON.stringify(answer));
-  const switchover = post(primary, "/v1/switchover", {});
-  return () => switchover;
-}
+/** Whether a standby has reached a stage of its promotion, given what its agent has logged during the switchover. */
+type Stage = (node: PgNode, log: string) => boolean;
 
-async function connectionsOf(node: PgNode): Promise<number> {
-  const { rows } = await node.queryLocally("show max_connections");
-  return Number(rows[0]?.[0]);
-}
-
-/** Returns whether the server runs with `hot_standby=off`, be it before, during or after its promotion. */
-function runsWithoutHotStandby(node: PgNode): boolean {
+const isStopping: Stage = (_node, log) => log.includes("code=promotion_restart");
+const isPromoted: Stage = (_node, log) => AGENT.promoted.test(log);
+const hasRestarted: Stage = (node) => {
   const pid = node.postmaster();
-  if (pid === null) return false;
-  return Deno.readTextFileSync(`/proc/${pid}/cmdline`).includes("hot_standby=off");
+  return pid !== null && Deno.readTextFileSync(`/proc/${pid}/cmdline`).includes("hot_standby=off");
+};
+
+const killAgent = (node: PgNode): Promise<unknown> => node.killAgent();
+const killNode = (node: PgNode): Promise<unknown> => node.kill();
+
+async function setLimit(primary: PgNode, limit: number): Promise<void> {
+  const response = await post(primary, "/v1/config", { parameters: { max_connections: limit } });
+  assertEquals(response.kind, "ok", JSON.stringify(response));
 }
 
-function outputOf({ agent }: PgNode): string {
+function logOf({ agent }: PgNode): string {
   return agent.process().output();
 }
 
-/** The points at which to kill the winner, detected from its log or its postmaster's arguments. */
-const MOMENTS: readonly (readonly [string, (node: PgNode, log: string) => boolean])[] = [
-  ["stops", (_, log) => log.includes("code=promotion_restart")],
-  ["has started without hot standby", runsWithoutHotStandby],
-  ["has promoted", (_, log) => AGENT.promoted.test(log)],
-];
+/** Returns a scenario that lowers the limit, switches over, and kills and restarts the winner at a stage. */
+function interruptWinner(
+  { limit, when, kill }: { limit: number; when: Stage; kill: (node: PgNode) => Promise<unknown> },
+): (scenario: FaultUnderLoad) => Promise<void> {
+  return async (scenario) => {
+    const { cluster, before: { primary } } = scenario;
+    const standbys = await cluster.standbys();
+    const logOffsets = new Map(standbys.map((node) => [node, logOf(node).length]));
+    const hasReachedStage = (node: PgNode): boolean => when(node, logOf(node).slice(logOffsets.get(node)));
+    await setLimit(primary, limit);
 
-const VICTIMS = ["its agent", "its whole node"] as const;
+    const switchover = post(primary, "/v1/switchover", {});
+    const winner = await until(() => standbys.find(hasReachedStage) ?? null, { what: `a winner ${when.name}` });
+    await kill(winner);
+    winner.restart();
+    await switchover;
 
-const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(([moment, hasReached], momentIndex) =>
-  VICTIMS.map((victim, victimIndex): PgTestScenario => [
-    `the winner ${moment}, and ${victim} dies`,
-    async (scenario) => {
-      const standbys = await scenario.cluster.standbys();
-      const logOffsets = new Map(standbys.map((node) => [node, outputOf(node).length]));
-      const scenarioNumber = momentIndex * VICTIMS.length + victimIndex + 1;
+    await untilFailedOver(scenario);
+  };
+}
 
-      const untilSwitchoverEnds = await lowerAndSwitchOver(scenario, INITIAL_CONNECTIONS - 10 * scenarioNumber);
-      const winner = await until(
-        () => standbys.find((node) => hasReached(node, outputOf(node).slice(logOffsets.get(node)))) ?? null,
-        { what: `a winner ${moment}` },
-      );
-      await (victim === "its agent" ? winner.killAgent() : winner.kill());
-      winner.restart();
+const SCENARIOS: readonly PgTestScenario[] = [
+  ["the winner's agent dies as it stops", interruptWinner({ limit: 140, when: isStopping, kill: killAgent })],
+  ["the winner's node dies as it stops", interruptWinner({ limit: 130, when: isStopping, kill: killNode })],
+  ["the winner's agent dies after the restart", interruptWinner({ limit: 120, when: hasRestarted, kill: killAgent })],
+  ["the winner's node dies after the restart", interruptWinner({ limit: 110, when: hasRestarted, kill: killNode })],
+  ["the winner's agent dies after the promotion", interruptWinner({ limit: 100, when: isPromoted, kill: killAgent })],
+  ["the winner's node dies after the promotion", interruptWinner({ limit: 90, when: isPromoted, kill: killNode })],
+  ["an undisturbed switchover applies the lower limit", async ({ cluster, before }) => {
+    await setLimit(before.primary, 40);
 
-      await untilSwitchoverEnds();
-      await untilFailedOver(scenario);
-    },
-  ])
-);
+    await post(before.primary, "/v1/switchover", {});
 
-const FINAL_SCENARIO: PgTestScenario = [
-  "an undisturbed switchover applies the lower limit",
-  async (scenario) => {
-    const wanted = INITIAL_CONNECTIONS - 50 - 10 * SCENARIOS.length;
-    const untilSwitchoverEnds = await lowerAndSwitchOver(scenario, wanted);
-    await untilSwitchoverEnds();
-
-    const { cluster } = scenario;
     const { primary } = await cluster.settled();
-    assertEquals(await connectionsOf(primary), wanted);
-  },
+    assertEquals((await primary.queryLocally("show max_connections")).rows, [["40"]]);
+  }],
 ];
 
-Deno.test("no acknowledged row is lost while the limits that standbys must match are lowered:", (t) =>
-  withPgCluster(
-    { parameters: { max_connections: String(INITIAL_CONNECTIONS) } },
-    (cluster) => runScenarios(t, cluster, [...SCENARIOS, FINAL_SCENARIO]),
-  ));
+Deno.test("no acknowledged row is lost while max_connections is lowered:", async (t) => {
+  const parameters = { max_connections: String(INITIAL_LIMIT) };
+  await withPgCluster({ parameters }, (cluster) => runScenarios(t, cluster, SCENARIOS));
+});
