@@ -1,52 +1,74 @@
+// Before a switchover, a router (pgraft's proxy) with many sessions saves the state of the idle ones and closes their
+// backends, while the clients stay connected (R36). The steps follow one switchover, and run in order.
+
 import { assertEquals } from "@std/assert";
 import { forEachInParallel, numbersBetween, present } from "../../../base/mod.ts";
-import { until } from "../../kits/nodes/mod.ts";
-import { valueOn } from "../../kits/postgres/fault_test_kit.ts";
-import { connectPostgres, type WireConnection, withPgCluster } from "../../kits/postgres/mod.ts";
-import { LONG_TIMEOUT_FLAGS, post } from "../../kits/postgres/scenario_kit.ts";
+import { connectPostgres, type PgCluster, type WireConnection, withPgCluster } from "../../kits/postgres/mod.ts";
+import { untilSqlIsTrue } from "../../kits/postgres/router_step_kit.ts";
+import { LONG_TIMEOUT_FLAGS, post, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
-const SESSIONS = 60;
-const COUNT_IDLE_BACKENDS = "select count(*) from pg_stat_activity where application_name like 'resting%'";
+/** A router releases backends only if it has 50 sessions or more. */
+const IDLE_SESSIONS = 60;
+const CHECKS_AT_ONCE = 8;
+/** The switchover waits this long for open transactions, which leaves time for the first two steps. */
+const FLAGS = { ...LONG_TIMEOUT_FLAGS, "router-quiet-timeout": "20s" };
 
-Deno.test("many idle sessions release their backends before a switchover, and keep their state (R36)", async () => {
-  const flags = { ...LONG_TIMEOUT_FLAGS, "router-quiet-timeout": "20s" };
-  await withPgCluster({ flags }, async (cluster) => {
+/** A session whose application_name and prepared statement both contain its number. */
+interface NumberedSession {
+  readonly number: number;
+  readonly connection: WireConnection;
+}
+
+function connectToRouter(cluster: PgCluster): Promise<WireConnection> {
+  return connectPostgres({ address: present(cluster.routers()[0], "a router") });
+}
+
+/** Opens the sessions, which stay open until `stack` is disposed of. */
+async function openIdleSessions(cluster: PgCluster, stack: DisposableStack): Promise<NumberedSession[]> {
+  const sessions: NumberedSession[] = [];
+  for (const number of numbersBetween(0, IDLE_SESSIONS)) {
+    const connection = stack.use(await connectToRouter(cluster));
+    await connection.query(`set application_name = 'idle ${number}'`);
+    await connection.query(`prepare own_number as select ${number}`);
+    sessions.push({ number, connection });
+  }
+  return sessions;
+}
+
+async function assertHasOwnState({ number, connection }: NumberedSession): Promise<void> {
+  assertEquals((await connection.query("execute own_number")).rows, [[`${number}`]]);
+  assertEquals((await connection.query("show application_name")).rows, [[`idle ${number}`]]);
+}
+
+Deno.test("a router with many idle sessions", (t) =>
+  withPgCluster({ flags: FLAGS }, async (cluster) => {
+    // The epoch grows with each change of primary.
     const { primary, epoch } = await cluster.settled();
     using stack = new DisposableStack();
-    const connect = async (): Promise<WireConnection> =>
-      stack.use(await connectPostgres({ address: present(cluster.routers()[0], "a router") }));
+    const idleSessions = await openIdleSessions(cluster, stack);
 
-    // Each session gets a state of its own: a setting and a prepared statement.
-    const sessions: WireConnection[] = [];
-    for (const number of numbersBetween(0, SESSIONS)) {
-      const session = await connect();
-      await session.query(`set application_name = 'resting ${number}'`);
-      await session.query(`prepare own as select ${number}`);
-      sessions.push(session);
-    }
-    const assertState = async (session: WireConnection): Promise<void> => {
-      const number = String(sessions.indexOf(session));
-      assertEquals((await session.query("execute own")).rows, [[number]]);
-      assertEquals((await session.query("show application_name")).rows, [[`resting ${number}`]]);
-    };
+    // The switchover stays pending until this transaction commits.
+    using blocker = await connectToRouter(cluster);
+    await blocker.query("begin; insert into ledger values (1, 1)");
+    const switchover = post(primary, "/v1/switchover", {});
 
-    // The switchover waits for this transaction.
-    const working = await connect();
-    await working.query("begin; insert into ledger values (1, 1)");
+    await runSteps(t, cluster, [
+      ["releases their backends while a switchover is pending", async () => {
+        await untilSqlIsTrue(primary, "select count(*) = 0 from pg_stat_activity where application_name like 'idle %'");
+      }],
 
-    const switching = post(primary, "/v1/switchover", {});
-    await until(async () => await valueOn(primary, COUNT_IDLE_BACKENDS) === "0" || null, {
-      what: "the idle sessions' backends have exited",
-    });
+      ["restores a session on the old primary if its client wakes up before the switchover", async () => {
+        await assertHasOwnState(present(idleSessions[0], "an idle session"));
 
-    // An idle session still works while the switchover is pending.
-    await assertState(present(sessions[0], "a session that wakes up"));
-    assertEquals((await cluster.untilWritable()).epoch, epoch);
+        assertEquals((await cluster.untilWritable()).epoch, epoch);
+      }],
 
-    await working.query("commit");
-    await switching;
+      ["restores every session on the new primary", async () => {
+        await blocker.query("commit");
+        await switchover;
+        await cluster.untilWritable(epoch);
 
-    await cluster.untilWritable(epoch);
-    await forEachInParallel(sessions, 8, assertState);
-  });
-});
+        await forEachInParallel(idleSessions, CHECKS_AT_ONCE, assertHasOwnState);
+      }],
+    ]);
+  }));

@@ -1,40 +1,63 @@
+// The cluster's status must report a router (pgraft's proxy on each node) that has no room for another client.
+
 import { assertEquals, assertRejects } from "@std/assert";
-import { until } from "../../kits/nodes/mod.ts";
+import type { PgCluster } from "../../kits/postgres/mod.ts";
+import { untilTrue } from "../../kits/postgres/router_step_kit.ts";
+import { runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession, withSessionCluster } from "../../kits/postgres/session_kit.ts";
 
 const MAX_CONNECTIONS = 10;
-/** More than one address may keep open before their startup packet, and fewer than the router accepts in total. */
-const IDLE_CONNECTIONS = 600;
+const FLAGS = { "router-max-connections": `${MAX_CONNECTIONS}` };
+/**
+ * Connections that have sent no startup packet have limits of their own. This many exceed the limit for one client
+ * address, but not the router's total.
+ */
+const SILENT_CONNECTIONS = 600;
 
-Deno.test("the status reports a router at max_connections, even before a client is rejected, until sessions end", () =>
-  withSessionCluster({ flags: { "router-max-connections": `${MAX_CONNECTIONS}` } }, async (cluster) => {
+async function isRouterReported(cluster: PgCluster): Promise<boolean> {
+  const { findings } = await cluster.view();
+  return findings.some(({ code }) => code === "router_failing");
+}
+
+// The steps run in order, and share the sessions that fill the router.
+Deno.test("a router at max_connections", (t) =>
+  withSessionCluster({ flags: FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
-    const isReported = async (): Promise<boolean> =>
-      (await cluster.view()).findings.some(({ code }) => code === "router_failing");
-
     await using sessions = new AsyncDisposableStack();
     for (let count = 0; count < MAX_CONNECTIONS; count++) sessions.use(await openTestSession(primary.router.readWrite));
-    await until(async () => await isReported() || null, { what: "the router is reported as full" });
-    assertEquals((await primary.agent.client.request("GET", "/readyz/router")).status, 200);
 
-    await sessions.disposeAsync();
-    await until(async () => !await isReported() || null, { what: "the finding is cleared" });
+    await runSteps(t, cluster, [
+      ["is reported before it has rejected any client", async () => {
+        await untilTrue("the router is reported", () => isRouterReported(cluster));
+      }],
+
+      ["still passes its readiness probe", async () => {
+        const probe = await primary.agent.client.request("GET", "/readyz/router");
+
+        assertEquals(probe.status, 200);
+      }],
+
+      ["is no longer reported once its sessions have ended", async () => {
+        await sessions.disposeAsync();
+
+        await untilTrue("the router is no longer reported", async () => !await isRouterReported(cluster));
+      }],
+    ]);
   }));
 
-Deno.test("the status reports a router that has too many connections without a startup packet from its own host", () =>
-  withSessionCluster(
-    { flags: { "router-max-connections": `${MAX_CONNECTIONS}`, "router-startup-timeout": "1h" } },
-    async (cluster) => {
-      const { primary } = await cluster.settled();
-      const port = primary.router.readWrite;
-      using clients = new DisposableStack();
-      for (let count = 0; count < IDLE_CONNECTIONS; count++) {
-        clients.use(await Deno.connect({ hostname: "127.0.0.1", port }));
-      }
+Deno.test("a router is reported if silent connections from its own host lock out that host's clients", () =>
+  // The long timeout keeps the router from closing the silent connections.
+  withSessionCluster({ flags: { ...FLAGS, "router-startup-timeout": "1h" } }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const port = primary.router.readWrite;
 
-      await until(async () => {
-        await assertRejects(() => openTestSession(port));
-        return (await cluster.view()).findings.find(({ code }) => code === "router_failing") ?? null;
-      }, { what: "the router is reported as full" });
-    },
-  ));
+    using connections = new DisposableStack();
+    for (let count = 0; count < SILENT_CONNECTIONS; count++) {
+      connections.use(await Deno.connect({ hostname: "127.0.0.1", port }));
+    }
+
+    await untilTrue("the router rejects a client and is reported", async () => {
+      await assertRejects(() => openTestSession(port));
+      return await isRouterReported(cluster);
+    });
+  }));

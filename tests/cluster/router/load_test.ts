@@ -1,106 +1,138 @@
-import { assert, assertEquals } from "@std/assert";
-import { until } from "../../kits/nodes/mod.ts";
-import { checkLedger, type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { routedTo, routerOf, startRoutingProbes, writersOf } from "../../kits/postgres/router_kit.ts";
-import { assertLedgerIntact, ROWS } from "../../kits/postgres/scenario_kit.ts";
+// The routers, pgraft's proxies on the three nodes, under many clients and failovers.
+//
+// The epoch grows with each change of primary. The ledger is a set of clients that insert numbered rows, and remember
+// which were acknowledged. A probe is a client that connects again and again, and records which server it has reached.
 
-const CLIENTS = 200;
+import { assert, assertEquals } from "@std/assert";
+import { checkLedger, type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { routedTo, startRoutingProbes, untilRouter, writersOf } from "../../kits/postgres/router_kit.ts";
+import { anyStandby } from "../../kits/postgres/router_step_kit.ts";
+import { assertLedgerIntact, ROWS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+
+const PARAMETERS = { max_connections: "400" };
+
+const PROBES = 200;
 /** The router's wait timeout, plus a margin for the client. */
 const CLIENT_DEADLINE_MS = 15_000;
+
+/** Kills the primary's PostgreSQL, and returns the epoch of the new primary. */
+async function failOverFromServerCrash(cluster: PgCluster): Promise<number> {
+  const { primary, epoch } = await cluster.settled();
+  primary.killPostmaster();
+  return (await cluster.untilWritable(epoch)).epoch;
+}
+
+/** Kills the primary's whole node with its router, restarts it after the failover, and returns the new epoch. */
+async function failOverFromNodeCrash(cluster: PgCluster): Promise<number> {
+  const { primary, epoch } = await cluster.settled();
+  await primary.kill();
+  const after = await cluster.untilWritable(epoch);
+  primary.restart();
+  return after.epoch;
+}
+
+/** Waits until no running router has a session from before this epoch. */
+async function untilOlderSessionsEnd(cluster: PgCluster, epoch: number): Promise<void> {
+  for (const node of cluster.nodes.filter(({ agent }) => agent.isUp())) {
+    const what = `router ${node.id} has sessions of epoch ${epoch} only`;
+    await untilRouter(node, what, ({ sessions }) => sessions.every((session) => session.epoch >= epoch));
+  }
+}
+
+// The clients run throughout. The first four steps cause failovers, and the others examine what the clients have seen.
+Deno.test(`with ${PROBES} clients on three routers,`, (t) =>
+  withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
+    // Among this many clients a login takes longer than the ledger's default timeout, on two cores about 0.8 s.
+    await using ledger = startLedger({ hosts: cluster.routers(), writers: 6, connectMs: CLIENT_DEADLINE_MS });
+    await using probes = startRoutingProbes(cluster.routers(), PROBES);
+    await probes.untilRouted(PROBES);
+
+    const recoverFrom = async (failOver: (cluster: PgCluster) => Promise<number>): Promise<void> => {
+      const epoch = await failOver(cluster);
+
+      await ledger.untilAcknowledged(ROWS);
+      await probes.untilRouted(2 * PROBES);
+      await untilOlderSessionsEnd(cluster, epoch);
+    };
+
+    await runSteps(t, cluster, [
+      ["clients recover from a crash of PostgreSQL", () => recoverFrom(failOverFromServerCrash)],
+      ["clients recover from a crash of a node", () => recoverFrom(failOverFromNodeCrash)],
+      ["clients recover from a second crash of PostgreSQL", () => recoverFrom(failOverFromServerCrash)],
+      ["clients recover from a second crash of a node", () => recoverFrom(failOverFromNodeCrash)],
+    ]);
+
+    await t.step("no writer was routed to a standby", () => {
+      const misrouted = probes.sightings().filter(({ isStandby }) => isStandby);
+
+      assertEquals(misrouted, []);
+    });
+
+    await t.step("no client has waited longer than the router's timeout", () => {
+      const late = probes.sightings().filter(({ tookMs }) => tookMs > CLIENT_DEADLINE_MS);
+
+      assertEquals(late, []);
+    });
+
+    await t.step("every acknowledged row exists exactly once", async () => {
+      await cluster.settled();
+
+      assertLedgerIntact(await checkLedger(cluster, ledger));
+    });
+  }));
+
 const SHORT_SESSIONS = 100_000;
 /** The router thread's heap grows at first, until V8 has sized its generations. */
 const WARM_UP_SESSIONS = 60_000;
 const CONCURRENT_SESSIONS = 16;
-const PARAMETERS = { max_connections: "400" };
+/** Margins, because the node's connections to its peers and to PostgreSQL also vary in number. */
+const MAX_GROWTH = { openFiles: 20, peakMegabytes: 40 };
 
-Deno.test("200 clients through three routers survive failovers: none hangs, none is misrouted", () =>
-  withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
-    // Among this many clients a login takes longer than the ledger's default timeout, on two cores about 0.8 s.
-    await using ledger = startLedger({ hosts: cluster.routers(), writers: 6, connectMs: CLIENT_DEADLINE_MS });
-
-    // Each probe connects repeatedly, and records which server it has reached.
-    await using probes = startRoutingProbes(cluster.routers(), CLIENTS);
-    await probes.untilRouted(CLIENTS);
-
-    // Even rounds kill only PostgreSQL, odd rounds the whole node.
-    for (let round = 0; round < 4; round++) {
-      const before = await cluster.settled();
-      if (round % 2 === 0) before.primary.killPostmaster();
-      else await before.primary.kill();
-      const after = await cluster.untilWritable(before.epoch);
-      if (round % 2 === 1) before.primary.restart();
-
-      await ledger.untilAcknowledged(ROWS);
-      await probes.untilRouted(2 * CLIENTS);
-      for (const node of cluster.nodes.filter(({ agent }) => agent.isUp())) {
-        await untilOnlySessionsOfEpoch(node, after.epoch);
-      }
-    }
-
-    const sightings = probes.sightings();
-    assertEquals(sightings.filter(({ isStandby }) => isStandby), []);
-    const late = sightings.filter(({ tookMs }) => tookMs > CLIENT_DEADLINE_MS);
-    assertEquals(late, []);
-    await cluster.settled();
-    assertLedgerIntact(await checkLedger(cluster, ledger));
-  }));
-
-async function untilOnlySessionsOfEpoch(node: PgNode, epoch: number): Promise<void> {
-  await until(async () => {
-    const { sessions } = await routerOf(node);
-    return sessions.every((session) => session.epoch >= epoch) || null;
-  }, { what: `router ${node.id} has sessions of epoch ${epoch} only` });
-}
-
-/**
- * Returns a process's open file count and peak resident memory. The current memory would show only when garbage was last
- * collected: each thread piles up some 35 MB of it.
- */
-function usageOf(pid: number): { files: number; bytes: number } {
+/** The current memory would show only when garbage was last collected: each thread piles up some 35 MB of it. */
+function usageOf(pid: number): { openFiles: number; peakMegabytes: number } {
   const status = Deno.readTextFileSync(`/proc/${pid}/status`);
-  const kilobytes = Number(/^VmHWM:\s+(\d+) kB$/m.exec(status)?.[1]);
-  const files = [...Deno.readDirSync(`/proc/${pid}/fd`)].length;
-  return { files, bytes: kilobytes * 1024 };
+  const peakKilobytes = Number(/^VmHWM:\s+(\d+) kB$/m.exec(status)?.[1]);
+  const openFiles = [...Deno.readDirSync(`/proc/${pid}/fd`)].length;
+  return { openFiles, peakMegabytes: peakKilobytes / 1024 };
 }
 
-/** Runs many short sessions and ignores failures. */
+/** Runs sessions of one query each through a node's router. It ignores failures, since a failover causes some. */
 async function runShortSessions(node: PgNode, count: number): Promise<void> {
   let left = count;
-  await Promise.all(Array.from({ length: CONCURRENT_SESSIONS }, async () => {
-    while (left-- > 0) await routedTo(writersOf(node)).catch(() => {});
-  }));
+  const runClient = async (): Promise<void> => {
+    while (left > 0) {
+      left -= 1;
+      await routedTo(writersOf(node)).catch(() => {});
+    }
+  };
+  await Promise.all(Array.from({ length: CONCURRENT_SESSIONS }, runClient));
 }
 
-async function failOver(cluster: PgCluster): Promise<void> {
-  const { primary, epoch } = await cluster.settled();
-  primary.killPostmaster();
-  await cluster.untilWritable(epoch);
-}
-
-Deno.test("100 000 short sessions and two failovers leak neither file descriptors nor memory", () =>
+Deno.test("after 100 000 short sessions and two failovers, a router has leaked", (t) =>
   withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
-    const [standby] = await cluster.standbys();
-    assert(standby);
-    const { pid } = standby.agent.process();
-    const quarter = SHORT_SESSIONS / 4;
-
-    await runShortSessions(standby, WARM_UP_SESSIONS);
+    const node = await anyStandby(cluster);
+    const { pid } = node.agent.process();
+    await runShortSessions(node, WARM_UP_SESSIONS);
     const before = usageOf(pid);
 
-    await runShortSessions(standby, quarter);
-    await Promise.all([runShortSessions(standby, quarter), failOver(cluster)]);
-    await Promise.all([runShortSessions(standby, quarter), failOver(cluster)]);
-    await runShortSessions(standby, quarter);
-    await until(async () => {
-      const { sessions, waiting } = await routerOf(standby);
-      return sessions.length + waiting === 0 || null;
-    }, { what: "all sessions have ended" });
+    const quarter = SHORT_SESSIONS / 4;
+    await runShortSessions(node, quarter);
+    await Promise.all([runShortSessions(node, quarter), failOverFromServerCrash(cluster)]);
+    await Promise.all([runShortSessions(node, quarter), failOverFromServerCrash(cluster)]);
+    await runShortSessions(node, quarter);
+    await untilRouter(node, "all sessions have ended", ({ sessions, waiting }) => sessions.length + waiting === 0);
     await cluster.settled();
-
     const after = usageOf(pid);
-    const files = after.files - before.files;
-    const megabytes = (after.bytes - before.bytes) / (1 << 20);
-    // Allow a margin: the number of peer streams and PostgreSQL connections also varies.
-    assert(files < 20, `${files} more open files`);
-    assert(megabytes < 40, `${megabytes} MB more memory`);
+
+    await t.step("no file descriptors", () => {
+      const growth = after.openFiles - before.openFiles;
+
+      assert(growth < MAX_GROWTH.openFiles, `${growth} more open files`);
+    });
+
+    await t.step("no memory", () => {
+      const growth = after.peakMegabytes - before.peakMegabytes;
+
+      assert(growth < MAX_GROWTH.peakMegabytes, `${growth} MB more memory`);
+    });
   }));

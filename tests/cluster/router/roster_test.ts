@@ -1,127 +1,182 @@
-// Standalone routers poll the nodes. Every node lists them in its status, and must treat their reports as untrusted.
+// A standalone router is a proxy outside the cluster, which polls the nodes with a token. Every node lists these
+// routers in its status, and must treat their reports as untrusted. A finding is a warning in that status.
+//
+// The steps share a cluster of three nodes and run in order. Each group of steps starts a router of its own.
 
 import { assert, assertEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import type { ResponseFrom } from "../../../server/api/mod.ts";
 import type { RouterPoll } from "../../../server/router/schemas.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
-import { okValue, until } from "../../kits/nodes/mod.ts";
+import { okValue } from "../../kits/nodes/mod.ts";
 import { startFakeRouters } from "../../kits/postgres/fake_routers.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgCluster } from "../../kits/postgres/mod.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
+import { untilTrue } from "../../kits/postgres/router_step_kit.ts";
 import { runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession, withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 import { API_ROUTE_TABLE } from "../../kits/server/api/sample_kit.ts";
 import { selfTestIn } from "../../kits/server/router_poll_kit.ts";
 
-/** The token, the address and the texts of the hostile router. */
-const PRIVATE = /mallory|127\.0\.0\.77|canary/;
-const HOSTILE: Partial<RouterPoll> = {
-  release: "9.9.9-canary",
-  certificateExpiresAtMs: 1,
-  selfTest: { ...selfTestIn("failing"), error: "canary \x1b[2J\0<b>" },
-};
+const EXIT_NOT_CONFIRMED = 2;
 
-async function viewsOf(cluster: PgCluster): Promise<ClusterJson[]> {
-  const responses = await Promise.all(cluster.nodes.map(({ agent }) => agent.client.request("GET", "/v1/cluster")));
-  return responses.map((response) => okValue(response) as ClusterJson);
+function statusOf({ agent }: PgNode): Promise<ClusterJson> {
+  return agent.client.read<ClusterJson>("/v1/cluster");
 }
 
 /** Waits until a condition holds for the cluster status of every node. */
-async function untilAllNodes(cluster: PgCluster, what: string, holds: (view: ClusterJson) => boolean): Promise<void> {
-  await until(async () => (await viewsOf(cluster)).every(holds) || null, { what, timeoutMs: 60_000 });
+function untilAllNodes(cluster: PgCluster, what: string, holds: (status: ClusterJson) => boolean): Promise<void> {
+  return untilTrue(what, async () => (await Promise.all(cluster.nodes.map(statusOf))).every(holds));
 }
 
 function hasFinding({ findings }: ClusterJson, code: string): boolean {
   return findings.some((finding) => finding.code === code);
 }
 
-function listsRouter({ routers }: ClusterJson, token: string): boolean {
-  return routers?.standalone.some((router) => router.token === token) ?? false;
+function listsRouter({ routers }: ClusterJson, tokenName: string): boolean {
+  return routers?.standalone.some((router) => router.token === tokenName) ?? false;
 }
 
-async function listsRouterUntilItStops(cluster: PgCluster): Promise<void> {
+/** Counts the routers, on nodes and standalone, that can connect through their own ports. */
+function countPassingSelfTests({ routers }: ClusterJson): number {
+  const all = [...routers?.nodes ?? [], ...routers?.standalone ?? []];
+  return all.filter(({ self_test }) => self_test.state === "passing").length;
+}
+
+async function runHealthyRouterSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "web");
   const session = await openTestSession(router.readWrite);
 
-  await untilAllNodes(cluster, "the session and all tests are shown", ({ routers }) => {
-    const passing = [...routers?.nodes ?? [], ...routers?.standalone ?? []].filter(({ self_test }) =>
-      self_test.state === "passing"
-    );
-    return routers?.standalone[0]?.sessions === 1 && passing.length === cluster.nodes.length + 1;
-  });
+  await runSteps(t, cluster, [
+    ["every node shows a router's number of sessions", async () => {
+      await untilAllNodes(cluster, "the session is shown", ({ routers }) => routers?.standalone[0]?.sessions === 1);
+    }],
 
-  const { nodes } = JSON.parse(await runCtl(cluster, "version --json"));
-  assertEquals((await viewsOf(cluster))[0]?.routers?.standalone[0]?.version, nodes[0].pgraft);
+    ["every node shows its self-test beside those of the nodes' own routers", async () => {
+      const routerCount = cluster.nodes.length + 1;
 
-  // Revoking a token that is in use needs a confirmation (exit code 2), which names the router's address.
-  const revocation = await tryCtl(cluster, "token revoke web");
-  assertEquals([revocation.code, revocation.err.includes("127.0.0.1")], [2, true]);
+      await untilAllNodes(cluster, "all self-tests pass", (status) => countPassingSelfTests(status) === routerCount);
+    }],
 
-  await session[Symbol.asyncDispose]();
-  router.terminate();
+    ["the status shows its version of pgraft", async () => {
+      const { nodes } = JSON.parse(await runCtl(cluster, "version --json"));
 
-  // A lost router would stay in the list for minutes.
-  await untilAllNodes(cluster, "the router is no longer listed", (view) => !listsRouter(view, "web"));
+      const { routers } = await statusOf(cluster.node(1));
+
+      assertEquals(routers?.standalone[0]?.version, nodes[0].pgraft);
+    }],
+
+    ["revoking its token needs a confirmation that names its address", async () => {
+      const { code, err } = await tryCtl(cluster, "token revoke web");
+
+      assertEquals(code, EXIT_NOT_CONFIRMED);
+      assertStringIncludes(err, "127.0.0.1");
+    }],
+
+    // A router that had merely stopped polling would stay listed for minutes, and this would time out.
+    ["a router that shuts down is removed at once", async () => {
+      await session.client.end();
+      router.terminate();
+
+      await untilAllNodes(cluster, "the router is no longer listed", (status) => !listsRouter(status, "web"));
+    }],
+  ]);
 }
 
-async function reportsKilledRouter(cluster: PgCluster): Promise<void> {
+async function runKilledRouterSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "killed");
-  await untilAllNodes(cluster, "the router is shown", (view) => listsRouter(view, "killed"));
 
-  Deno.kill(router.pid, "SIGKILL");
+  await runSteps(t, cluster, [
+    ["a killed router is reported as lost", async () => {
+      await untilAllNodes(cluster, "the router is listed", (status) => listsRouter(status, "killed"));
 
-  await untilAllNodes(cluster, "the loss is shown", (view) => hasFinding(view, "standalone_router_lost"));
-  await runCtl(cluster, "health --wait");
+      Deno.kill(router.pid, "SIGKILL");
+
+      await untilAllNodes(cluster, "the loss is reported", (status) => hasFinding(status, "standalone_router_lost"));
+    }],
+
+    ["a lost router does not fail ctl health", () => runCtl(cluster, "health --wait")],
+  ]);
 }
 
-async function containsHostileRouter(cluster: PgCluster): Promise<void> {
-  const { primary } = await cluster.settled();
-  const routers = [{ address: "127.0.0.77", poll: { ...HOSTILE, follows: true } }];
-  await using _session = await openTestSession(primary.router.readWrite);
+const CLEAR_SCREEN = "\x1b[2J";
+/** What the hostile router reports. "canary" marks its texts, so that they can be found in a response. */
+const HOSTILE_POLL: Partial<RouterPoll> = {
+  release: "9.9.9-canary",
+  certificateExpiresAtMs: 1,
+  selfTest: { ...selfTestIn("failing"), error: `canary ${CLEAR_SCREEN}\0<b>` },
+  // It claims to take its routes from the polled node, which therefore includes it in a dry run.
+  follows: true,
+};
+const HOSTILE_ROUTER_NAME = "127.0.0.77 (token mallory)";
+/** Its token's name, its address and its texts. */
+const HOSTILE_DETAILS = /mallory|127\.0\.0\.77|canary/;
 
-  // It polls one node, and answers no query.
-  await using _hostile = await startFakeRouters(cluster, "mallory", routers, [primary]);
-
-  await untilAllNodes(
-    cluster,
-    "the router is reported as failing",
-    (view) => hasFinding(view, "standalone_router_failing"),
-  );
-  const health = await runCtl(cluster, "health --wait");
-  assertStringIncludes(health, "127.0.0.77 (token mallory)");
-  assertEquals(health.includes("\x1b[2J"), false);
-
-  const dryRun = await primary.agent.client.request("POST", "/v1/router/preflight", {}, { timeoutMs: 30_000 });
-  const { movable, missing } = okValue(dryRun) as ResponseFrom<"POST /v1/router/preflight">;
-  assertEquals([movable, missing.length], [1, 1]);
-  assertStringIncludes(missing[0]?.reason ?? "", "127.0.0.77 (token mallory)");
-
-  await assertPublicRoutesLeakNothing(cluster);
+/** Requests every route of the API without a token, with 1 for each path parameter. */
+async function requestAllRoutes({ agent }: PgNode): Promise<{ path: string; isOpen: boolean; text: string }[]> {
+  const responses = [];
+  for (const { method, path } of API_ROUTE_TABLE) {
+    const response = await agent.client.fetchUnauthenticated(path.replaceAll(/:\w+\*?/g, "1"), { method });
+    const headers = JSON.stringify([...response.headers]);
+    responses.push({ path, isOpen: response.ok, text: headers + await response.text() });
+  }
+  return responses;
 }
 
-/** Requests every route without a token, so that it also covers those that a setting opens. */
-async function assertPublicRoutesLeakNothing(cluster: PgCluster): Promise<void> {
-  for (const { agent } of cluster.nodes) {
-    const bodies = new Map<string, string>();
-    for (const { method, path } of API_ROUTE_TABLE) {
-      const response = await agent.client.fetchUnauthenticated(path.replaceAll(/:\w+\*?/g, "1"), { method });
-      const body = await response.text();
-      assertNotMatch(JSON.stringify([...response.headers]) + body, PRIVATE, `${method} ${path}`);
-      if (response.ok) bodies.set(path, body);
-    }
-    assert(["/patroni", "/cluster", "/health", "/readyz"].every((path) => bodies.has(path)));
-    assertStringIncludes(bodies.get("/metrics") ?? "", 'code="standalone_router_failing"');
+async function hidesHostileRouterWithoutToken(cluster: PgCluster): Promise<void> {
+  for (const node of cluster.nodes) {
+    const responses = await requestAllRoutes(node);
+
+    for (const { path, text } of responses) assertNotMatch(text, HOSTILE_DETAILS, path);
+
+    // That proves something only if the status routes have responded, and the node knows of the router.
+    const openRoutes = new Map(responses.filter(({ isOpen }) => isOpen).map(({ path, text }) => [path, text]));
+    for (const path of ["/patroni", "/cluster", "/health", "/readyz"]) assert(openRoutes.has(path), path);
+    assertStringIncludes(openRoutes.get("/metrics") ?? "", 'code="standalone_router_failing"');
   }
 }
 
+async function runHostileRouterSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await using _sessionOnNodeRouter = await openTestSession(primary.router.readWrite);
+  // It polls only the primary's node, and never responds to that node's questions.
+  const hostile = { address: "127.0.0.77", poll: HOSTILE_POLL };
+  await using _polling = await startFakeRouters(cluster, "mallory", [hostile], [primary]);
+
+  await runSteps(t, cluster, [
+    ["every node reports a hostile router as failing", async () => {
+      await untilAllNodes(cluster, "it is reported", (status) => hasFinding(status, "standalone_router_failing"));
+    }],
+
+    ["ctl health names a hostile router, but succeeds", async () => {
+      const output = await runCtl(cluster, "health --wait");
+
+      assertStringIncludes(output, HOSTILE_ROUTER_NAME);
+    }],
+
+    ["ctl health prints none of its escape sequences", async () => {
+      const output = await runCtl(cluster, "health --wait");
+
+      assert(!output.includes(CLEAR_SCREEN));
+    }],
+
+    ["a dry run lists it as missing, and still counts the other routers' sessions", async () => {
+      const response = await primary.agent.client.request("POST", "/v1/router/preflight", {}, { timeoutMs: 30_000 });
+
+      const { movable, missing } = okValue(response) as ResponseFrom<"POST /v1/router/preflight">;
+      assertEquals(movable, 1);
+      assertEquals(missing.length, 1);
+      assertStringIncludes(missing[0]?.reason ?? "", HOSTILE_ROUTER_NAME);
+    }],
+
+    ["no route reveals its details without a token", hidesHostileRouterWithoutToken],
+  ]);
+}
+
 Deno.test("standalone routers in the status:", (t) =>
-  withSessionCluster({ flags: { "api-open-patroni-status": "true" } }, (cluster) =>
-    runSteps(t, cluster, [
-      ["every node shows a router and its sessions, until it shuts down", listsRouterUntilItStops],
-      ["a killed router is reported, and the cluster stays healthy", reportsKilledRouter],
-      [
-        "a hostile router is reported, fails no health check, and appears on no unauthenticated route",
-        containsHostileRouter,
-      ],
-    ])));
+  // The flag opens the Patroni-compatible status routes to requests without a token.
+  withSessionCluster({ flags: { "api-open-patroni-status": "true" } }, async (cluster) => {
+    await runHealthyRouterSteps(t, cluster);
+    await runKilledRouterSteps(t, cluster);
+    await runHostileRouterSteps(t, cluster);
+  }));

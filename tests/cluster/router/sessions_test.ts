@@ -1,13 +1,15 @@
-// Sessions of real drivers insert numbered rows through the routers during many switchovers. Afterwards each session's
-// own count must match the table.
-// Needs the drivers that `.ci/install --gate` installs. SWITCHOVERS sets the number of switchovers.
+// Sessions of six real drivers write through the routers (pgraft's proxies), which move them to each new primary. Every
+// session inserts rows numbered 1, 2, 3 and so on, and checks its own settings each time. The programs are in drivers/.
+//
+// Needs the drivers that `.ci/install --gate` installs. The variable SWITCHOVERS sets the number of switchovers.
+
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
-import { messageOf, pause, systemClock } from "../../../base/mod.ts";
-import { until } from "../../kits/nodes/mod.ts";
-import { MissingProgramError, tryTool } from "../../kits/programs.ts";
+import { messageOf, numbersBetween, pause, systemClock } from "../../../base/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgClusterOptions, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import { untilTrue } from "../../kits/postgres/router_step_kit.ts";
+import { runSteps } from "../../kits/postgres/scenario_kit.ts";
 import {
   OPEN_TRANSACTION_END,
   openTestSession,
@@ -16,22 +18,26 @@ import {
   underPgbench,
   withSessionCluster,
 } from "../../kits/postgres/session_kit.ts";
+import { MissingProgramError, tryTool } from "../../kits/programs.ts";
 
 const SWITCHOVERS = Number(Deno.env.get("SWITCHOVERS") ?? 100);
-/** Three pools, two frameworks and pgbench's six make more than 200 sessions. */
-const POOL_SIZE = 45;
-const FRAMEWORK_SIZE = 30;
-/** In every tenth round a transaction stays open, which makes the switchover wait. */
-const LONG_TRANSACTION_EVERY = 10;
-const AUTOGROUP = "/proc/self/autogroup";
-const CLIENTS_NICE = "-15";
+/** Every tenth switchover also meets a transaction that never ends. */
+const OPEN_TRANSACTION_EVERY = 10;
+
+/** The sessions of each driver (psycopg, JDBC, node-postgres), and of each framework (Django, Active Record). */
+const DRIVER_SESSIONS = 45;
+const FRAMEWORK_SESSIONS = 30;
+/** pgbench, the sixth driver, adds another six. */
+const POOL_SESSIONS = 3 * DRIVER_SESSIONS + 2 * FRAMEWORK_SESSIONS;
+
 const DRIVERS = join(import.meta.dirname ?? ".", "drivers");
+const PYTHON = "/usr/bin/python3";
 const JDBC_DRIVER = "/usr/share/java/postgresql.jar";
 
 async function requireDrivers(): Promise<void> {
   const probes = {
     "The JDBC driver": ["test", "-f", JDBC_DRIVER],
-    "psycopg or Django": ["/usr/bin/python3", "-c", "import django, psycopg, psycopg2"],
+    "psycopg or Django": [PYTHON, "-c", "import django, psycopg, psycopg2"],
     "Active Record": ["ruby", "-r", "active_record", "-r", "pg", "-e", ""],
   };
   for (const [name, probe] of Object.entries(probes)) {
@@ -39,140 +45,174 @@ async function requireDrivers(): Promise<void> {
   }
 }
 
-const INSERT =
-  "insert into turns values ($1, $2) returning current_setting('app.tenant') || current_setting('work_mem')";
-
-/** Sessions that insert a numbered row each second. */
-interface Pool extends AsyncDisposable {
-  /** Returns a line for each session: its name and its number of rows, or its error. */
-  stop(): Promise<string[]>;
-}
-
 /**
- * The kernel may share processors between sessions. Each backend is one, and all clients together another, so they would
- * wait for seconds in the middle of a transaction. This gives them the share of clients on machines of their own.
+ * Gives the clients the CPU time that they would have on machines of their own, until the result is disposed of.
+ * Linux shares it equally between autogroups. Each backend is one, but all clients together are only one more, so they
+ * would stall for seconds in the middle of a transaction.
  */
-function favorClients(): Disposable {
-  const write = (nice: string): void => Deno.writeTextFileSync(AUTOGROUP, nice);
+function raiseClientPriority(): Disposable {
+  const file = "/proc/self/autogroup";
   try {
-    const former = Deno.readTextFileSync(AUTOGROUP).trim().split(" ").at(-1) ?? "0";
-    write(CLIENTS_NICE);
-    return { [Symbol.dispose]: () => write(former) };
+    // The file reads like "/autogroup-42 nice 0".
+    const formerNice = Deno.readTextFileSync(file).trim().split(" ").at(-1) ?? "0";
+    Deno.writeTextFileSync(file, "-15");
+    return { [Symbol.dispose]: () => Deno.writeTextFileSync(file, formerNice) };
   } catch {
     // The kernel has no autogroup scheduling, or the user is not root.
     return { [Symbol.dispose]: () => {} };
   }
 }
 
-function startProgram(program: string, ...args: string[]): Pool {
+/** Sessions that each insert a numbered row into `turns` every second. */
+interface Pool {
+  /** Returns a line for each session: "NAME ROWS", or "NAME failed: ERROR". It may be called again. */
+  stop(): Promise<string[]>;
+}
+
+/** Starts a program of drivers/. It runs until its input is closed, and then prints the lines. */
+function startProgramPool(command: readonly string[], { port, size }: { port: number; size: number }): Pool {
+  const [program = "", ...args] = [...command, `${port}`, `${size}`, TEST_PASSWORD];
   const child = new Deno.Command(program, { args, stdin: "piped", stdout: "piped" }).spawn();
   const output = child.output();
-  let ending: Promise<void> | null = null;
-  const stop = async (): Promise<string[]> => {
-    await (ending ??= child.stdin.close());
-    return new TextDecoder().decode((await output).stdout).trim().split("\n");
+  let closing: Promise<void> | null = null;
+  return {
+    async stop(): Promise<string[]> {
+      closing ??= child.stdin.close();
+      await closing;
+      return new TextDecoder().decode((await output).stdout).trim().split("\n");
+    },
   };
-  return { stop, [Symbol.asyncDispose]: async () => void await stop() };
 }
 
-function startNodePostgres(port: number): Pool {
-  const stopping = new AbortController();
-  const run = async (name: string): Promise<string> => {
-    await using session = await openTestSession(port, OVER_TLS);
-    await session.client.query(`set app.tenant = '${name}'; set work_mem = '7MB'`);
-    let turn = 0;
-    while (!stopping.signal.aborted) {
-      const state = await session.value({ name: "turn", text: INSERT, values: [name, ++turn] });
-      assertEquals(state, `${name}7MB`);
-      await pause(systemClock(), 1000, stopping.signal);
-    }
-    return `${name} ${turn}`;
-  };
-  const running = Promise.all(
-    Array.from(
-      { length: POOL_SIZE },
-      (_, index) => run(`node${index}`).catch((error) => `node${index} failed: ${messageOf(error)}`),
-    ),
-  );
-  const stop = (): Promise<string[]> => {
-    stopping.abort();
-    return running;
-  };
-  return { stop, [Symbol.asyncDispose]: async () => void await stop() };
-}
-
-async function switchOverRepeatedlyAndRestart(cluster: PgCluster): Promise<void> {
-  for (let round = 0; round < SWITCHOVERS; round++) {
-    if (round % LONG_TRANSACTION_EVERY > 0) {
-      await switchOverAndSettle(cluster);
-      continue;
-    }
-    await using long = await openTestSession(cluster.node(1).router.readWrite);
-    await long.client.query("begin; insert into turns values ('never committed', 1)");
-    assertStringIncludes(
-      await runCtl(cluster, "switchover --dry-run"),
-      "1 × a session that does not finish its transaction",
-    );
-    await switchOverAndSettle(cluster);
-    assertMatch(await long.ended(), OPEN_TRANSACTION_END);
+/** Inserts rows until the signal is aborted, and returns their number. */
+async function runNodePostgresSession(port: number, name: string, signal: AbortSignal): Promise<number> {
+  const text =
+    "insert into turns values ($1, $2) returning current_setting('app.tenant') || current_setting('work_mem')";
+  await using session = await openTestSession(port, OVER_TLS);
+  await session.client.query(`set app.tenant = '${name}'; set work_mem = '7MB'`);
+  let rows = 0;
+  while (!signal.aborted) {
+    rows += 1;
+    const settings = await session.value({ name: "turn", text, values: [name, rows] });
+    assertEquals(settings, `${name}7MB`);
+    await pause(systemClock(), 1000, signal);
   }
+  return rows;
+}
 
+function startNodePostgresPool({ port, size }: { port: number; size: number }): Pool {
+  const stopping = new AbortController();
+  const names = Array.from(numbersBetween(0, size), (number) => `node${number}`);
+  const lines = names.map((name) =>
+    runNodePostgresSession(port, name, stopping.signal).then(
+      (rows) => `${name} ${rows}`,
+      (error) => `${name} failed: ${messageOf(error)}`,
+    )
+  );
+  return {
+    stop(): Promise<string[]> {
+      stopping.abort();
+      return Promise.all(lines);
+    },
+  };
+}
+
+/** Starts the five pools, spread over the three routers, and returns them as one. */
+function startAllPools(cluster: PgCluster): Pool & AsyncDisposable {
+  const portOfNode = (id: number): number => cluster.node(id).router.readWrite;
+  const java = ["java", "-cp", JDBC_DRIVER];
+  const pools = [
+    startProgramPool([PYTHON, join(DRIVERS, "pool.py")], { port: portOfNode(1), size: DRIVER_SESSIONS }),
+    startProgramPool([...java, join(DRIVERS, "Pool.java")], { port: portOfNode(2), size: DRIVER_SESSIONS }),
+    startNodePostgresPool({ port: portOfNode(3), size: DRIVER_SESSIONS }),
+    startProgramPool([PYTHON, join(DRIVERS, "django_pool.py")], { port: portOfNode(2), size: FRAMEWORK_SESSIONS }),
+    startProgramPool(["ruby", join(DRIVERS, "active_record.rb")], { port: portOfNode(3), size: FRAMEWORK_SESSIONS }),
+  ];
+  const stop = async (): Promise<string[]> => (await Promise.all(pools.map((pool) => pool.stop()))).flat();
+  return { stop, [Symbol.asyncDispose]: async () => void await stop() };
+}
+
+/** Runs SQL on the current primary, and returns the first column. */
+async function queryPrimary(cluster: PgCluster, sql: string): Promise<unknown[]> {
+  const { primary } = await cluster.settled();
+  return (await primary.query(sql)).rows.map(([value]) => value);
+}
+
+/** Waits until every session has inserted a row. On a timeout, it throws the sessions' errors. */
+async function untilAllSessionsWrite(cluster: PgCluster, pools: Pool): Promise<void> {
+  try {
+    await untilTrue("all sessions write", async () => {
+      const names = await queryPrimary(cluster, "select distinct client from turns");
+      return names.length === POOL_SESSIONS;
+    });
+  } catch (cause) {
+    const errors = (await pools.stop()).filter((line) => line.includes("failed"));
+    throw new Error(errors.join("\n"), { cause });
+  }
+}
+
+/** The routers wait in vain for this transaction, while they pause the others. The dry run predicts its end. */
+async function switchOverDespiteOpenTransaction(cluster: PgCluster): Promise<void> {
+  await using stuck = await openTestSession(cluster.node(1).router.readWrite);
+  await stuck.client.query("begin; insert into turns values ('never committed', 1)");
+  const dryRun = await runCtl(cluster, "switchover --dry-run");
+  assertStringIncludes(dryRun, "1 × a session that does not finish its transaction");
+
+  await switchOverAndSettle(cluster);
+
+  assertMatch(await stuck.ended(), OPEN_TRANSACTION_END);
+}
+
+async function switchOverRepeatedly(cluster: PgCluster): Promise<void> {
+  for (let count = 0; count < SWITCHOVERS; count++) {
+    const hasOpenTransaction = count % OPEN_TRANSACTION_EVERY === 0;
+    if (hasOpenTransaction) await switchOverDespiteOpenTransaction(cluster);
+    else await switchOverAndSettle(cluster);
+  }
+}
+
+async function restartAllNodes(cluster: PgCluster): Promise<void> {
   // Changing max_connections requires a restart of every node.
   await runCtl(cluster, "config set max_connections=320");
   await runCtl(cluster, "restart --all --yes");
 }
 
-Deno.test(`200 sessions of six drivers survive ${SWITCHOVERS} switchovers and a rolling restart`, () =>
-  withSessionCluster({
-    areServices: true,
-    // All sessions log in at once, which takes long on a busy machine.
-    parameters: { max_connections: "300", authentication_timeout: "60" },
-    flags: { "router-session-settings": "app.tenant", "router-startup-timeout": "60s", "router-max-logins": "300" },
-  }, async (cluster) => {
-    const rows = async (sql: string): Promise<unknown[]> =>
-      (await (await cluster.settled()).primary.query(sql)).rows.map(([value]) => value);
-    await rows("create table turns (client text, turn int); grant all on turns to app");
+/** Returns "NAME ROWS" for each session. One with a missing or duplicate row is left out. */
+const ROWS_PER_SESSION = `select client || ' ' || count(*) from turns
+  group by client having count(*) = max(turn) and count(*) = count(distinct turn)`;
 
-    const poolArgs = (
-      id: number,
-      size = POOL_SIZE,
-    ): string[] => [`${cluster.node(id).router.readWrite}`, `${size}`, TEST_PASSWORD];
+const OPTIONS: PgClusterOptions = {
+  // As under systemd, each node has an autogroup of its own.
+  areServices: true,
+  // All sessions log in at once, which takes long on a busy machine.
+  parameters: { max_connections: "300", authentication_timeout: "60" },
+  flags: { "router-session-settings": "app.tenant", "router-startup-timeout": "60s", "router-max-logins": "300" },
+};
 
+// The pools write from the first step to the last. `underPgbench()` fails if pgbench gets an error or loses a row.
+Deno.test("with 200 sessions of six drivers,", (t) =>
+  withSessionCluster(OPTIONS, async (cluster) => {
+    await queryPrimary(cluster, "create table turns (client text, turn int); grant all on turns to app");
     await requireDrivers();
-    using _priority = favorClients();
-    await using python = startProgram("/usr/bin/python3", join(DRIVERS, "pool.py"), ...poolArgs(1));
-    await using java = startProgram(
-      "java",
-      "-cp",
-      JDBC_DRIVER,
-      join(DRIVERS, "Pool.java"),
-      ...poolArgs(2),
-    );
-    await using node = startNodePostgres(cluster.node(3).router.readWrite);
-    await using django = startProgram(
-      "/usr/bin/python3",
-      join(DRIVERS, "django_pool.py"),
-      ...poolArgs(2, FRAMEWORK_SIZE),
-    );
-    await using rails = startProgram("ruby", join(DRIVERS, "active_record.rb"), ...poolArgs(3, FRAMEWORK_SIZE));
+    using _priority = raiseClientPriority();
+    await using pools = startAllPools(cluster);
 
-    const sessions = 3 * POOL_SIZE + 2 * FRAMEWORK_SIZE;
-    const stopPools = async (): Promise<string[]> =>
-      (await Promise.all([python, java, node, django, rails].map((pool) => pool.stop()))).flat();
-    await until(async () => (await rows("select distinct client from turns")).length === sessions || null, {
-      what: "all sessions write",
-      timeoutMs: 60_000,
-    }).catch(async (cause) => {
-      throw new Error((await stopPools()).filter((line) => line.includes("failed")).join("\n"), { cause });
-    });
+    await runSteps(t, cluster, [
+      ["every session starts to write", () => untilAllSessionsWrite(cluster, pools)],
 
-    await underPgbench(cluster, () => switchOverRepeatedlyAndRestart(cluster));
+      [`pgbench sees no error in ${SWITCHOVERS} switchovers followed by a rolling restart`, async () => {
+        await underPgbench(cluster, async () => {
+          await switchOverRepeatedly(cluster);
+          await restartAllNodes(cluster);
+        });
+      }],
 
-    const countedByClients = await stopPools();
+      ["every other session has survived them with exactly the rows that it has counted", async () => {
+        const countedByClients = await pools.stop();
 
-    // A session with a missing or duplicate row is left out, and so fails the comparison.
-    const countedInTable = await rows(
-      "select client || ' ' || count(*) from turns group by client having count(*) = max(turn) and count(*) = count(distinct turn)",
-    );
-    assertEquals(countedByClients.sort(), countedInTable.sort());
+        const countedInTable = await queryPrimary(cluster, ROWS_PER_SESSION);
+
+        assertEquals(countedByClients.sort(), countedInTable.sort());
+      }],
+    ]);
   }));

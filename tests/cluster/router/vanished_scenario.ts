@@ -1,65 +1,88 @@
-/** Clients lock a row each through a router, and then their network drops every packet. See vanished_test.ts. */
+// A script that vanished_test.ts runs in a network namespace of its own. It fails by throwing.
+//
+// Three clients lock a row each through a router (pgraft's proxy). Then their host drops every packet, as if it had
+// lost power. The router must notice that and end their sessions, so that the rows are unlocked.
+
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { print } from "../../kits/base/print.ts";
-import { startNetwork, until } from "../../kits/nodes/mod.ts";
+import { startNetwork } from "../../kits/nodes/mod.ts";
 import { startPgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { runClient } from "../../kits/postgres/router_kit.ts";
+import { untilTrue } from "../../kits/postgres/router_step_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
-const ROUTER = "10.77.0.254:7432";
-/** Blocks until the test releases its advisory lock, after the network has failed. */
+/** This machine's address on the network of the clients' host. */
+const ROUTER_ADDRESS = "10.77.0.254:7432";
+const MAX_UNLOCK_MS = 60_000;
+/** Blocks until the script releases its advisory lock. This delays a query's result until the client is unreachable. */
 const GATE = "pg_advisory_lock_shared(1)";
-/** What each client does once it has its lock. */
-const CLIENTS = {
-  "idle in its transaction": "select",
-  "with an unacknowledged answer": `select ${GATE}`,
-  "with more rows than the buffers hold": `select repeat('x', 1000) from ${GATE}, generate_series(1, 100000)`,
-};
+/** The state in which each client vanishes, and the last query that puts it there. */
+const CLIENTS = [
+  { name: "idle in its transaction", lastSql: "select" },
+  { name: "with an unacknowledged answer", lastSql: `select ${GATE}` },
+  {
+    name: "with more rows than the buffers hold",
+    lastSql: `select repeat('x', 1000) from ${GATE}, generate_series(1, 100000)`,
+  },
+];
 
 await using network = await startNetwork(1);
-const [nsenter = "", ...namespaceArgs] = present(network.hosts[0], "the clients' host").enter;
-await using cluster = await startPgCluster({ size: 1, flagsOf: () => ({ "router-read-write": ROUTER }) });
+/** The command that runs a program on the clients' host. */
+const [nsenter = "", ...nsenterArgs] = present(network.hosts[0], "the clients' host").enter;
+await using cluster = await startPgCluster({ size: 1, flagsOf: () => ({ "router-read-write": ROUTER_ADDRESS }) });
 const { primary } = await cluster.settled();
-using gate = await primary.connect();
-await gate.query("create table seats (client text); grant all on seats to app; select pg_advisory_lock(1)");
+using admin = await primary.connect();
 
-using stack = new DisposableStack();
-for (const [client, sql] of Object.entries(CLIENTS)) {
-  await gate.query(`insert into seats values ('${client}')`);
-  const commands = ["begin", `select from seats where client = '${client}' for update`, sql].map((command) =>
-    `-c${command}`
-  );
-  // After its commands, psql waits for its input.
-  const args = [
-    ...namespaceArgs,
-    findProgram("psql"),
-    `postgresql://app:${TEST_PASSWORD}@${ROUTER}/postgres`,
-    ...commands,
-    "-f-",
-  ];
+/** Starts a psql on the clients' host that locks the row with its name, runs `lastSql`, and stays connected. */
+function startClient(name: string, lastSql: string): Disposable {
+  const url = `postgresql://app:${TEST_PASSWORD}@${ROUTER_ADDRESS}/postgres`;
+  const commands = ["begin", `select from seats where client = '${name}' for update`, lastSql];
+  // With `-f-`, psql then waits for its input.
+  const args = [...nsenterArgs, findProgram("psql"), url, ...commands.map((command) => `-c${command}`), "-f-"];
   const psql = new Deno.Command(nsenter, { args, stdin: "piped", stdout: "null" }).spawn();
-  stack.defer(() => psql.kill("SIGKILL"));
+  return { [Symbol.dispose]: () => psql.kill("SIGKILL") };
 }
 
-const values = async (sql: string): Promise<unknown[]> => (await gate.query(sql)).rows.flat();
-const freeSeats = (): Promise<unknown[]> => values("select client from seats for update skip locked");
-await until(async () => {
-  const waits = await values("select wait_event from pg_stat_activity where backend_xid is not null");
-  return waits.sort().join() === "ClientRead,advisory,advisory" || null;
-}, { what: "all clients have their locks" });
+/** Whether all clients have locked their rows: the first is then idle, and the others wait at the gate. */
+async function areClientsReady(): Promise<boolean> {
+  const { rows } = await admin.query("select wait_event from pg_stat_activity where backend_xid is not null");
+  return rows.flat().sort().join() === "ClientRead,advisory,advisory";
+}
 
-const drop = (hook: string): string => `chain ${hook} { type filter hook ${hook} priority 0; policy drop; };`;
-await runClient(nsenter, [...namespaceArgs, "nft", `table inet hole { ${drop("input")} ${drop("output")} }`]);
-const sinceMs = performance.now();
-assertEquals(await freeSeats(), []);
+async function dropAllPacketsOnClientsHost(): Promise<void> {
+  const drop = (hook: string): string => `chain ${hook} { type filter hook ${hook} priority 0; policy drop; };`;
+  await runClient(nsenter, [...nsenterArgs, "nft", `table inet hole { ${drop("input")} ${drop("output")} }`]);
+}
 
-await gate.query("select pg_advisory_unlock(1)");
-const freed = new Set<unknown>();
-await until(async () => {
-  for (const client of new Set(await freeSeats()).difference(freed)) {
-    freed.add(client);
-    print(`${client}: free after ${((performance.now() - sinceMs) / 1000).toFixed(1)} s`);
-  }
-  return freed.size === Object.keys(CLIENTS).length || null;
-}, { what: "all locks are free", timeoutMs: 60_000 });
+/** Returns the names of the clients whose rows are not locked. */
+async function unlockedRows(): Promise<unknown[]> {
+  return (await admin.query("select client from seats for update skip locked")).rows.flat();
+}
+
+/** Waits until no row is locked, and prints how long each has taken. */
+async function untilAllRowsUnlocked(sinceMs: number): Promise<void> {
+  const unlocked = new Set<unknown>();
+  await untilTrue("all rows are unlocked", async () => {
+    for (const name of new Set(await unlockedRows()).difference(unlocked)) {
+      unlocked.add(name);
+      print(`${name}: free after ${((performance.now() - sinceMs) / 1000).toFixed(1)} s`);
+    }
+    return unlocked.size === CLIENTS.length;
+  }, { timeoutMs: MAX_UNLOCK_MS });
+}
+
+await admin.query("create table seats (client text); grant all on seats to app; select pg_advisory_lock(1)");
+using clients = new DisposableStack();
+for (const { name, lastSql } of CLIENTS) {
+  await admin.query(`insert into seats values ('${name}')`);
+  clients.use(startClient(name, lastSql));
+}
+await untilTrue("all clients have their locks", areClientsReady);
+
+await dropAllPacketsOnClientsHost();
+const vanishedAtMs = performance.now();
+assertEquals(await unlockedRows(), []);
+await admin.query("select pg_advisory_unlock(1)");
+
+await untilAllRowsUnlocked(vanishedAtMs);

@@ -1,26 +1,27 @@
-// Each scenario is a script that changes routes or firewall rules, so it runs in a network namespace of its own.
+// Tests of the router, pgraft's proxy, that need firewall rules. Each is a script with its own assertions, and runs in
+// a network namespace of its own so that the rules do not affect this machine.
 
 import { assert } from "@std/assert";
 import { join } from "node:path";
 import { printText } from "../../kits/base/print.ts";
 import { canMakeNetworks, runInOwnNetwork } from "../../kits/nodes/mod.ts";
 
-const SCENARIOS = [
-  [
-    "a client that becomes unreachable loses its locks, even with unacknowledged data in flight",
-    "vanished_scenario.ts",
-  ],
-  ["behind NAT, a client that no rule admits is refused for every database", "nat_scenario.ts"],
-] as const;
+const NEEDS = "needs root, iproute2 and nftables";
 
-for (const [name, script] of SCENARIOS) {
-  Deno.test({
-    name: `${name} (needs root, iproute2 and nftables)`,
-    ignore: !canMakeNetworks(),
-    fn: async () => {
-      const { success, output } = await runInOwnNetwork(join(import.meta.dirname ?? ".", script));
-      assert(success, output);
-      printText(output);
-    },
-  });
+async function assertScriptSucceeds(script: string): Promise<void> {
+  const { success, output } = await runInOwnNetwork(join(import.meta.dirname ?? ".", script));
+  assert(success, output);
+  printText(output);
 }
+
+Deno.test({
+  name: `a client that becomes unreachable loses its locks, even with unacknowledged data in flight (${NEEDS})`,
+  ignore: !canMakeNetworks(),
+  fn: () => assertScriptSucceeds("vanished_scenario.ts"),
+});
+
+Deno.test({
+  name: `behind NAT, a client that no rule admits is refused for every database (${NEEDS})`,
+  ignore: !canMakeNetworks(),
+  fn: () => assertScriptSucceeds("nat_scenario.ts"),
+});
