@@ -1,418 +1,572 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+// Steps of settings_test.ts for the cluster's configuration, and for restarting or recloning a node.
+//
+// The configuration is versioned, and holds PostgreSQL's parameters and pgraft's own settings. The steps run in order
+// on three nodes, while clients keep writing; no acknowledged row may be lost. `before` has the primary and its epoch
+// at the start of a step or group. The epoch grows with each change of primary.
+
+import {
+  assert,
+  assertEquals,
+  assertGreater,
+  assertMatch,
+  assertNotEquals,
+  assertNotMatch,
+  assertRejects,
+} from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { okValue, until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import { routedTo, writersOf } from "../../kits/postgres/router_kit.ts";
 import {
   CLONE_FROM_STANDBY,
   completeMemberTask,
-  type PgTestScenario,
+  type FaultUnderLoad,
   post,
   ROWS,
+  runSteps,
+  stepsUnderLoad,
 } from "../../kits/postgres/scenario_kit.ts";
+import { changeConfig, refusalOf, rollBackConfig, runGroupUnderLoad } from "../../kits/postgres/settings_step_kit.ts";
 import { FAILOVER } from "../../wording/patterns/failover.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
 
-/** Changes parameters, and returns the new version of the configuration. */
-async function setParameters(node: PgNode, parameters: Readonly<Record<string, string | null>>): Promise<number> {
-  const response = await post(node, "/v1/config", { parameters });
-  assert(response.kind === "ok", JSON.stringify(response));
-  return (response.value as { version: number }).version;
+/** How far one node has applied the configuration. */
+interface NodeReport {
+  readonly id: number;
+  readonly version: number;
+  /** The parameters that need a restart of this node. */
+  readonly pending_restart: readonly string[];
+  /** The parameters that a standby cannot apply before the primary has. */
+  readonly pending_on_primary: readonly string[];
+  readonly error: string | null;
 }
 
-interface ConfigView {
+interface Config {
   readonly version: number;
   readonly parameters: Readonly<Record<string, string>>;
+  /** pgraft's settings for the whole cluster. */
   readonly cluster: Readonly<Record<string, string>> | null;
-  readonly members: readonly {
-    readonly id: number;
-    readonly version: number;
-    readonly pending_restart: readonly string[];
-    readonly pending_on_primary: readonly string[];
-    readonly error: string | null;
-  }[];
+  readonly members: readonly NodeReport[];
 }
 
-async function config({ agent }: PgNode): Promise<ConfigView> {
-  const response = await agent.client.request("GET", "/v1/config");
-  assert(response.kind === "ok", JSON.stringify(response));
-  return response.value as ConfigView;
+function configOf({ agent }: PgNode): Promise<Config> {
+  return agent.client.read<Config>("/v1/config");
 }
 
-/** Waits until all members report this version of the configuration. */
-async function untilAllHaveVersion(node: PgNode, version: number): Promise<ConfigView> {
-  return await until(async () => {
-    const view = await config(node);
-    return view.members.every((member) => member.version === version) ? view : null;
-  }, { what: `all have configuration ${version}` });
+/** Waits until a condition holds for the report of every node, and returns the configuration. */
+function untilAllReport(node: PgNode, what: string, holds: (report: NodeReport) => boolean): Promise<Config> {
+  return until(async () => {
+    const config = await configOf(node);
+    return config.members.every(holds) ? config : null;
+  }, { what });
 }
 
-/** Waits until a condition holds for every member's report. */
-async function untilAllMembers(node: PgNode, holds: (member: ConfigView["members"][number]) => boolean): Promise<void> {
-  await until(async () => (await config(node)).members.every(holds) || null, {
-    what: "all members report the expected pending changes",
+function untilAllHaveVersion(node: PgNode, version: number): Promise<Config> {
+  return untilAllReport(node, `all nodes have version ${version}`, (report) => report.version === version);
+}
+
+async function show(node: PgNode, parameter: string): Promise<unknown> {
+  return (await node.query(`show ${parameter}`)).rows[0]?.[0];
+}
+
+async function assertOnAllNodes(cluster: PgCluster, parameter: string, value: string): Promise<void> {
+  for (const node of cluster.nodes) assertEquals(await show(node, parameter), value, `on node ${node.id}`);
+}
+
+async function anyStandby(cluster: PgCluster): Promise<PgNode> {
+  return present((await cluster.standbys())[0], "a standby");
+}
+
+async function namesParametersThatNeedRestart({ cluster }: FaultUnderLoad): Promise<void> {
+  const parameters = { max_files_per_process: "777", work_mem: "7MB" };
+
+  const response = await post(cluster.node(1), "/v1/config", { parameters, dry_run: true });
+
+  assertMatch(JSON.stringify(response), /"needs_restart":\["max_files_per_process"\]/);
+}
+
+async function runQuotaSteps(t: Deno.TestContext, { cluster }: FaultUnderLoad): Promise<void> {
+  const put600Kilobytes = ({ agent }: PgNode, key: string): ReturnType<typeof post> =>
+    agent.client.request("PUT", `/v1/kv/${key}`, { value: "x".repeat(600_000) });
+
+  await runSteps(t, cluster, [
+    ["every node refuses a key beyond it", async () => {
+      await runCtl(cluster, "config set kv_quota=1MB");
+      okValue(await put600Kilobytes(cluster.node(1), "first"));
+
+      for (const node of cluster.nodes) {
+        assertMatch(JSON.stringify(await put600Kilobytes(node, "second")), /store is full/);
+      }
+    }],
+
+    ["the key fits once it is raised", async () => {
+      await runCtl(cluster, "config set kv_quota=64MB");
+
+      const response = await put600Kilobytes(cluster.node(2), "second");
+
+      assertEquals(response.kind, "ok");
+    }],
+  ]);
+}
+
+/** Both nosync and cascade_from keep a standby from confirming commits, which needs a higher permission. */
+async function limitsTagsOfOperators({ cluster }: FaultUnderLoad): Promise<void> {
+  const token = (await runCtl(cluster, "token create daily --permission operate")).trim();
+  const httpStatusForTags = async (tags: unknown): Promise<number> => {
+    const response = await cluster.node(1).agent.client.fetchUnauthenticated("/v1/nodes/3/tags", {
+      method: "PUT",
+      headers: { authorization: `Bearer ${token}` },
+      body: JSON.stringify(tags),
+    });
+    await response.text();
+    return response.status;
+  };
+
+  assertEquals(await httpStatusForTags({ nosync: true }), 403);
+  assertEquals(await httpStatusForTags({ cascade_from: 2 }), 403);
+  assertEquals(await httpStatusForTags({ nosync: false }), 200);
+}
+
+async function runReloadSteps(t: Deno.TestContext, { cluster }: FaultUnderLoad): Promise<void> {
+  await runSteps(t, cluster, [
+    ["it is applied on all nodes when ctl returns", async () => {
+      const output = await runCtl(cluster, "config set work_mem=7MB");
+
+      // One more line shows the change, and none asks for a restart.
+      assertMatch(output, /^Version \d+ is applied\n[^\n]*\n$/);
+      await assertOnAllNodes(cluster, "work_mem", "7MB");
+    }],
+
+    ["no node objects to a restart afterwards", async () => {
+      for (const { id, agent } of cluster.nodes) {
+        await until(async () => assertEquals((await agent.client.request("GET", "/v1/restart")).kind, "ok"), {
+          what: `node ${id} allows the next restart`,
+        });
+      }
+    }],
+  ]);
+}
+
+const REFUSED_PARAMETERS: readonly { name: string; parameters: Record<string, string>; reason: RegExp }[] = [
+  { name: "a value that endangers data", parameters: { fsync: "off" }, reason: /lose data/ },
+  { name: "a parameter that pgraft manages", parameters: { synchronous_commit: "off" }, reason: /synchronous_mode/ },
+  { name: "an invalid value", parameters: { work_mem: "many" }, reason: /invalid value for parameter "work_mem"/ },
+  { name: "an unknown name", parameters: { nosuch: "1" }, reason: /unrecognized configuration parameter "nosuch"/ },
+  { name: "a misspelled name", parameters: { work_men: "1MB" }, reason: SETTINGS.parameterSuggestion },
+  {
+    name: "a misspelled library for sessions",
+    parameters: { session_preload_libraries: "auto_explan" },
+    reason: /"auto_explan".*did you mean auto_explain/,
+  },
+  {
+    name: "a misspelled library for the server",
+    parameters: { shared_preload_libraries: "pg_stat_statement" },
+    reason: /did you mean pg_stat_statements/,
+  },
+  {
+    name: "an invalid value for a library that is not loaded yet",
+    parameters: { shared_preload_libraries: "auto_explain", "auto_explain.log_format": "jsno" },
+    reason: /invalid value/,
+  },
+  {
+    name: "a list of libraries that is quoted as one name",
+    parameters: { shared_preload_libraries: '"auto_explain,pg_stat_statements"' },
+    reason: /could not access file/,
+  },
+  {
+    name: "a local library that is not in the plugins directory",
+    parameters: { local_preload_libraries: "auto_explain" },
+    reason: /plugins.auto_explain/,
+  },
+  {
+    name: "a client encoding that has no conversion",
+    parameters: { client_encoding: "MULE_INTERNAL" },
+    reason: /invalid value for parameter "client_encoding"/,
+  },
+  { name: "a tablespace that does not exist", parameters: { default_tablespace: "nosuch" }, reason: /nosuch/ },
+  { name: "more memory than the machine has", parameters: { shared_buffers: "4TB" }, reason: /would not start/ },
+  {
+    name: "fewer connections than are reserved",
+    parameters: { max_connections: "4" },
+    reason: /must be less than "?max_connections/,
+  },
+  {
+    name: "a misspelled pgraft setting",
+    parameters: { "router.max_lagg": "1MB" },
+    reason: /did you mean router.max_lag/,
+  },
+  { name: "a name with a space", parameters: { "work mem": "1MB" }, reason: /not a valid parameter name/ },
+  { name: "a cluster setting as a parameter", parameters: { synchronous_mode: "strict" }, reason: /a pgraft setting/ },
+];
+
+const REFUSED_CLUSTER_SETTINGS: readonly { name: string; settings: Record<string, string>; reason: RegExp }[] = [
+  { name: "an unknown synchronous mode", settings: { synchronous_mode: "sync" }, reason: /quorum, strict, off/ },
+  { name: "a lag that is no size", settings: { maximum_lag_on_failover: "much" }, reason: /a size from/ },
+  { name: "an unknown cluster setting", settings: { agent_grace: "1s" }, reason: /Unknown cluster setting/ },
+];
+
+async function runRefusalSteps(t: Deno.TestContext, { before: { primary } }: FaultUnderLoad): Promise<void> {
+  const { version: versionBefore } = await configOf(primary);
+
+  for (const { name, parameters, reason } of REFUSED_PARAMETERS) {
+    await t.step(name, async () => assertMatch(await refusalOf(primary, { parameters }), reason));
+  }
+
+  for (const { name, settings, reason } of REFUSED_CLUSTER_SETTINGS) {
+    await t.step(name, async () => assertMatch(await refusalOf(primary, { cluster: settings }), reason));
+  }
+
+  await t.step("a change that is based on an outdated version", async () => {
+    const reason = await refusalOf(primary, { parameters: { work_mem: "9MB" }, expected_version: 1 });
+
+    assertMatch(reason, /review the changes and try again/);
+  });
+
+  await t.step("none of these has created a version", async () => {
+    assertEquals((await configOf(primary)).version, versionBefore);
   });
 }
 
-async function settingOf(node: PgNode, name: string): Promise<unknown> {
-  const { rows } = await node.query(`show ${name}`);
-  return rows[0]?.[0];
+const DEFAULT_CLUSTER_SETTINGS = {
+  synchronous_mode: "quorum",
+  maximum_lag_on_failover: "1MB",
+  failover_timeout: "10s",
+  kv_quota: "64MB",
+  survive: "node",
+};
+
+interface HistoryEntry {
+  readonly author: string;
+  readonly comment: string;
+  readonly changes: unknown;
 }
 
-/** Scenarios for PostgreSQL's parameters, the cluster's settings, and restarting or recloning a node. */
-export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
-  [
-    "a dry run names the parameters that need a restart",
-    async ({ cluster }) => {
-      const parameters = { max_files_per_process: "777", work_mem: "7MB" };
-      const response = await post(cluster.node(1), "/v1/config", { parameters, dry_run: true });
-      assertMatch(JSON.stringify(response), /"needs_restart":\["max_files_per_process"\]/);
-    },
-  ],
-  [
-    "every node refuses keys beyond the cluster's quota",
-    async ({ cluster }) => {
-      const put = async (id: number, key: string): Promise<string> =>
-        JSON.stringify(
-          await cluster.node(id).agent.client.request("PUT", `/v1/kv/${key}`, { value: "x".repeat(600_000) }),
-        );
+/** A node reads the history from its own copy of the Raft state, which may lag a little. */
+async function untilNewestVersionIs({ agent }: PgNode, expected: HistoryEntry): Promise<void> {
+  await until(async () => {
+    const { versions } = await agent.client.read<{ versions: HistoryEntry[] }>("/v1/config/history");
+    const { author, comment, changes } = present(versions[0], "a version");
+    assertEquals({ author, comment, changes }, expected);
+  }, { what: "the history shows the change" });
+}
 
-      await runCtl(cluster, "config set kv_quota=1MB");
-      assertMatch(await put(1, "first"), /"ok"/);
-      for (const { id } of cluster.nodes) {
-        assertMatch(await put(id, "second"), /store is full/);
-      }
+/** The test's API token is named "token_file". */
+async function runClusterSettingSteps(t: Deno.TestContext, scenario: FaultUnderLoad): Promise<void> {
+  const { cluster, ledger, before: { primary } } = scenario;
+  const original = await configOf(primary);
 
-      await runCtl(cluster, "config set kv_quota=64MB");
-      assertMatch(await put(2, "second"), /"ok"/);
-    },
-  ],
-  [
-    "a token with the operate permission can't set tags that exclude a synchronous standby",
-    async ({ cluster }) => {
-      const token = (await runCtl(cluster, "token create daily --permission operate")).trim();
-      for (
-        const [tags, status] of [[{ nosync: true }, 403], [{ cascade_from: 2 }, 403], [{ nosync: false }, 200]] as const
-      ) {
-        const response = await cluster.node(1).agent.client.fetchUnauthenticated("/v1/nodes/3/tags", {
-          method: "PUT",
-          headers: { authorization: `Bearer ${token}` },
-          body: JSON.stringify(tags),
-        });
-        assertEquals(response.status, status, await response.text());
-      }
-    },
-  ],
-  [
-    "a reloadable parameter is applied on all nodes at once",
-    async ({ cluster }) => {
-      assertMatch(await runCtl(cluster, "config set work_mem=7MB"), /^Version \d+ is applied\n[^\n]*\n$/);
-      for (const node of cluster.nodes) {
-        assertEquals(await settingOf(node, "work_mem"), "7MB");
-        await until(async () => {
-          const { client } = node.agent;
-          const response = await client.request("GET", "/v1/restart");
-          return response.kind === "ok" || null;
-        }, { what: `node ${node.id} allows the next restart` });
-      }
-    },
-  ],
-  [
-    "a managed or invalid parameter is rejected with the reason",
-    async (scenario) => {
-      const { before: { primary } } = scenario;
-      const before = await config(primary);
-      for (
-        const [parameters, error] of [
-          [{ fsync: "off" }, /lose data/],
-          [{ synchronous_commit: "off" }, /synchronous_mode/],
-          [{ work_mem: "many" }, /invalid value for parameter "work_mem"/],
-          [{ nosuch: "1" }, /unrecognized configuration parameter "nosuch"/],
-          [{ work_men: "1MB" }, SETTINGS.parameterSuggestion],
-          [{ session_preload_libraries: "auto_explan" }, /"auto_explan".*did you mean auto_explain/],
-          [{ shared_preload_libraries: "pg_stat_statement" }, /did you mean pg_stat_statements/],
-          [{ shared_preload_libraries: "auto_explain", "auto_explain.log_format": "jsno" }, /invalid value/],
-          [{ shared_preload_libraries: '"auto_explain,pg_stat_statements"' }, /could not access file/],
-          [{ local_preload_libraries: "auto_explain" }, /plugins.auto_explain/],
-          [{ client_encoding: "MULE_INTERNAL" }, /invalid value for parameter "client_encoding"/],
-          [{ default_tablespace: "nosuch" }, /nosuch/],
-          [{ shared_buffers: "4TB" }, /would not start/],
-          [{ max_connections: "4" }, /must be less than "?max_connections/],
-          [{ "router.max_lagg": "1MB" }, /did you mean router.max_lag/],
-          [{ "work mem": "1MB" }, /not a valid parameter name/],
-        ] as const
-      ) {
-        const response = await post(primary, "/v1/config", { parameters });
-        assert(response.kind !== "ok", JSON.stringify(response));
-        assertMatch(response.detail, error);
-      }
+  await t.step("they start with their defaults", () => {
+    assertEquals(original.cluster, DEFAULT_CLUSTER_SETTINGS);
+  });
 
-      // A change that is based on an outdated version is rejected too.
-      const stale = { parameters: { work_mem: "9MB" }, expected_version: 1 };
-      const conflict = await post(primary, "/v1/config", stale);
-      assert(conflict.kind !== "ok");
-      assertMatch(conflict.detail, /review the changes and try again/);
-      assertEquals((await config(primary)).version, before.version);
-    },
-  ],
-  [
-    "cluster settings are versioned and rolled back together with parameters",
-    async (scenario) => {
-      const { cluster, before: { primary } } = scenario;
-      const { version: before, cluster: originalSettings } = await config(primary);
-      assertEquals(originalSettings, {
-        synchronous_mode: "quorum",
-        maximum_lag_on_failover: "1MB",
-        failover_timeout: "10s",
-        kv_quota: "64MB",
-        survive: "node",
-      });
-
-      const strictMode = { synchronous_mode: "strict" };
-      const { client } = primary.agent;
+  await runSteps(t, cluster, [
+    ["a change of the synchronous mode is a version with its author and comment", async () => {
       const request = { mode: "strict", author: "ann", comment: "an audit" };
-      await client.request("PUT", "/v1/synchronous-mode", request);
 
-      for (
-        const [settings, error] of [
-          [{ synchronous_mode: "sync" }, /quorum, strict, off/],
-          [{ maximum_lag_on_failover: "much" }, /a size from/],
-          [{ agent_grace: "1s" }, /Unknown cluster setting/],
-        ] as const
-      ) {
-        const response = await post(primary, "/v1/config", { cluster: settings });
-        assert(response.kind !== "ok", JSON.stringify(response));
-        assertMatch(response.detail, error);
-      }
-      const misplaced = await post(primary, "/v1/config", { parameters: strictMode });
-      assert(misplaced.kind !== "ok");
-      assertMatch(misplaced.detail, /a pgraft setting/);
+      await primary.agent.client.request("PUT", "/v1/synchronous-mode", request);
 
-      const both = await post(primary, "/v1/config", {
-        parameters: { work_mem: "5MB" },
-        cluster: { maximum_lag_on_failover: 4096 },
+      await untilNewestVersionIs(primary, {
+        author: "ann (token token_file)",
+        comment: "an audit",
+        changes: [{ name: "synchronous_mode", from: "quorum", to: "strict" }],
       });
-      assert(both.kind === "ok", JSON.stringify(both));
-      await scenario.ledger.untilAcknowledged(ROWS);
-      const now = await config(primary);
-      assertEquals(now.cluster, {
-        ...strictMode,
-        maximum_lag_on_failover: "4kB",
-        failover_timeout: "10s",
-        kv_quota: "64MB",
-        survive: "node",
+    }],
+
+    ["a setting and a parameter change together in one version", async () => {
+      await changeConfig(primary, { parameters: { work_mem: "5MB" }, cluster: { maximum_lag_on_failover: 4096 } });
+
+      await untilNewestVersionIs(primary, {
+        author: "token token_file",
+        comment: "",
+        changes: [
+          { name: "maximum_lag_on_failover", from: "1MB", to: "4kB" },
+          // An earlier step has set 7MB.
+          { name: "work_mem", from: "7MB", to: "5MB" },
+        ],
       });
+    }],
+
+    ["both changes are applied", async () => {
+      await ledger.untilAcknowledged(ROWS);
+
+      const config = await configOf(primary);
+
+      const changed = { synchronous_mode: "strict", maximum_lag_on_failover: "4kB" };
+      assertEquals(config.cluster, { ...DEFAULT_CLUSTER_SETTINGS, ...changed });
       assertEquals((await cluster.explain()).mode, "strict");
+    }],
 
-      const history = await client.request("GET", "/v1/config/history");
-      assert(history.kind === "ok");
-      const { versions } = history.value as { versions: { author: string; comment: string; changes: unknown }[] };
-      assertEquals(versions.slice(0, 2).map(({ author, comment, changes }) => [author, comment, changes]), [
-        ["token token_file", "", [{ name: "maximum_lag_on_failover", from: "1MB", to: "4kB" }, {
-          name: "work_mem",
-          from: "7MB",
-          to: "5MB",
-        }]],
-        ["ann (token token_file)", "an audit", [{ name: "synchronous_mode", from: "quorum", to: "strict" }]],
-      ]);
+    ["a rollback undoes both changes", async () => {
+      await rollBackConfig(primary, original.version);
 
-      const rollback = await post(primary, "/v1/config/rollback", { version: before });
-      assert(rollback.kind === "ok", JSON.stringify(rollback));
-      assertEquals((await config(primary)).cluster, originalSettings);
+      assertEquals((await configOf(primary)).cluster, DEFAULT_CLUSTER_SETTINGS);
       assertEquals((await cluster.explain()).mode, "quorum");
-    },
-  ],
-  [
-    "a pgraft setting is applied on every node without a restart",
-    async ({ cluster }) => {
-      const address = writersOf(cluster.node(2));
-      using _held = await connectPostgres({ address: address, timeoutMs: 15_000 });
+    }],
+  ]);
+}
 
-      await runCtl(cluster, "config set api.metrics_aliases=patroni router.max_connections=1 app.tenant=7");
-      for (const node of cluster.nodes) {
-        assertMatch(await (await node.agent.client.fetchUnauthenticated("/metrics", {})).text(), /^patroni_/m);
-        assertEquals(await settingOf(node, "app.tenant"), "7");
+/** The router is pgraft's proxy on each node. One session uses up the limit that the first step sets for it. */
+async function runPgraftSettingSteps(t: Deno.TestContext, { cluster }: FaultUnderLoad): Promise<void> {
+  const router = writersOf(cluster.node(2));
+  using _session = await connectPostgres({ address: router, timeoutMs: 15_000 });
+  await runCtl(cluster, "config set api.metrics_aliases=patroni router.max_connections=1 app.tenant=7");
+
+  await runSteps(t, cluster, [
+    ["a setting of the API is applied on every node", async () => {
+      for (const { agent } of cluster.nodes) {
+        const metrics = await (await agent.client.fetchUnauthenticated("/metrics")).text();
+
+        assertMatch(metrics, /^patroni_/m);
       }
-      await assertRejects(() => routedTo(address), Error, "too many connections (limit 1)");
+    }],
+
+    ["another name with a dot is a custom parameter of PostgreSQL", () => assertOnAllNodes(cluster, "app.tenant", "7")],
+
+    ["a setting of the router is applied", async () => {
+      await assertRejects(() => routedTo(router), Error, "too many connections (limit 1)");
+    }],
+
+    ["the export has the setting in its section", async () => {
       assertMatch(await runCtl(cluster, "config export"), /^\[router\]\nmax_connections = 1$/m);
+    }],
 
+    ["unsetting the limit admits clients again", async () => {
       await runCtl(cluster, "config set --unset api.metrics_aliases --unset router.max_connections --unset app.tenant");
-      await routedTo(address);
-    },
-  ],
-  [
-    "values of ALTER SYSTEM are reported, and config adopt or config set replaces them on all nodes",
-    async ({ cluster, before: { primary } }) => {
-      const standby = present((await cluster.standbys())[0], "a standby");
-      await primary.query("alter system set temp_buffers = '9MB'");
-      await standby.query("alter system set temp_buffers = '10MB'");
-      await standby.query("alter system set geqo_effort = 7");
-      assertMatch((await tryCtl(cluster, "health doctor")).out, /ALTER\s+SYSTEM\s+was\s+used[^]*config adopt/);
 
+      await routedTo(router);
+    }],
+  ]);
+}
+
+async function runAlterSystemSteps(
+  t: Deno.TestContext,
+  { cluster, before: { primary } }: FaultUnderLoad,
+): Promise<void> {
+  const standby = await anyStandby(cluster);
+  await primary.query("alter system set temp_buffers = '9MB'");
+  await standby.query("alter system set temp_buffers = '10MB'");
+  await standby.query("alter system set geqo_effort = 7");
+
+  await runSteps(t, cluster, [
+    ["the doctor reports them, and suggests config adopt", async () => {
+      const { out } = await tryCtl(cluster, "health doctor");
+
+      assertMatch(out, /ALTER\s+SYSTEM\s+was\s+used[^]*config adopt/);
+    }],
+
+    ["config adopt applies the primary's value on all nodes, and keeps that of config set", async () => {
       await runCtl(cluster, "config set geqo_effort=6");
+
       await runCtl(cluster, "config adopt --yes");
 
-      for (const node of cluster.nodes) {
-        assertEquals([await settingOf(node, "temp_buffers"), await settingOf(node, "geqo_effort")], ["9MB", "6"]);
-      }
+      await assertOnAllNodes(cluster, "temp_buffers", "9MB");
+      await assertOnAllNodes(cluster, "geqo_effort", "6");
+    }],
+
+    ["nothing is left to adopt afterwards", async () => {
       assertMatch(await runCtl(cluster, "config adopt"), SETTINGS.nothingToAdopt);
-    },
-  ],
-  [
-    "a standby with a lower max_connections than the new primary restarts automatically (T30)",
-    async (scenario) => {
-      const { cluster, ledger, before: { primary } } = scenario;
-      const [standby] = await cluster.standbys();
-      assert(standby);
+    }],
+  ]);
+}
 
-      const version = await setParameters(primary, { max_connections: "130" });
-      await until(async () => {
-        const { members } = await config(primary);
-        return members.every((member) =>
-          member.version === version && member.pending_restart.includes("max_connections")
-        ) ||
-          null;
-      }, { what: "all members report a pending restart" });
+/** PostgreSQL pauses replay on a standby whose max_connections is lower than the primary's. This leaves 130 set. */
+async function restartsStandbysForHigherLimit({ cluster, ledger, before: { primary } }: FaultUnderLoad): Promise<void> {
+  const nextPrimary = await anyStandby(cluster);
+  const version = await changeConfig(primary, { parameters: { max_connections: "130" } });
+  await untilAllReport(
+    primary,
+    "all nodes need a restart",
+    (report) => report.version === version && report.pending_restart.includes("max_connections"),
+  );
+  await completeMemberTask(cluster, nextPrimary, "restart");
+  const { epoch } = await cluster.settled();
 
-      // Only the future primary is restarted with the higher limit.
-      await completeMemberTask(cluster, standby, "restart");
-      const { epoch } = await cluster.settled();
-      await post(primary, "/v1/switchover", { target: standby.id });
-      await cluster.untilWritable(epoch);
-      await ledger.untilAcknowledged(ROWS);
-      await cluster.settled();
+  await post(primary, "/v1/switchover", { target: nextPrimary.id });
+  await cluster.untilWritable(epoch);
+  await ledger.untilAcknowledged(ROWS);
+  await cluster.settled();
 
-      for (const node of cluster.nodes) {
-        await until(async () => await settingOf(node, "max_connections") === "130" || null, {
-          what: `node ${node.id} has the new max_connections`,
-        });
-      }
-    },
-  ],
-  [
-    "a lower max_connections is applied on the primary first, and then on the standbys (T30)",
-    async (scenario) => {
-      const { cluster, before: { primary } } = scenario;
-      const names = ["max_connections"];
-      await setParameters(primary, { max_connections: null });
-      await untilAllMembers(
-        primary,
-        ({ id, ...member }) =>
-          id === primary.id
-            ? member.pending_restart.join() === names.join()
-            : member.pending_on_primary.join() === names.join(),
-      );
+  for (const node of cluster.nodes) {
+    await until(async () => assertEquals(await show(node, "max_connections"), "130"), {
+      what: `node ${node.id} has the new max_connections`,
+    });
+  }
+}
 
+/** These steps return from 130 to the default of 100. A standby must never have less than the primary. */
+async function runLowerLimitSteps(
+  t: Deno.TestContext,
+  { cluster, before: { primary } }: FaultUnderLoad,
+): Promise<void> {
+  await runSteps(t, cluster, [
+    ["the primary needs a restart, while the standbys wait for it", async () => {
+      await changeConfig(primary, { parameters: { max_connections: null } });
+
+      await untilAllReport(primary, "the change is pending", (report) => {
+        const pending = report.id === primary.id ? report.pending_restart : report.pending_on_primary;
+        return pending.join() === "max_connections";
+      });
+    }],
+
+    ["restarting the primary gives a new primary the lower value", async () => {
       await completeMemberTask(cluster, primary, "restart");
-      const { primary: next } = await cluster.settled();
-      assert(next.id !== primary.id);
-      assertEquals(await settingOf(next, "max_connections"), "100");
 
-      await untilAllMembers(next, (member) => member.pending_on_primary.length === 0);
-      for (const { id, pending_restart } of (await config(next)).members) {
-        if (pending_restart.length > 0) {
-          await completeMemberTask(cluster, cluster.node(id), "restart");
-        }
-      }
-      for (const node of cluster.nodes) {
-        assertEquals(await settingOf(node, "max_connections"), "100");
-      }
-      await untilAllMembers(next, (member) => member.pending_restart.length === 0);
-    },
-  ],
-  [
-    "a node that can't start with a value keeps its previous configuration, and reports the error",
-    async (scenario) => {
-      const { cluster, before: { primary } } = scenario;
-      const [standby] = await cluster.standbys();
-      assert(standby);
-      const { version: goodVersion } = await config(primary);
+      const { primary: newPrimary } = await cluster.settled();
+      assertNotEquals(newPrimary.id, primary.id);
+      assertEquals(await show(newPrimary, "max_connections"), "100");
+    }],
 
-      // No machine has pages of 3 MB. Some builds reject any size but the default, so it is set only if necessary.
-      const hasHugePages = Number(await Deno.readTextFile("/proc/sys/vm/nr_hugepages")) > 0;
-      await untilAllHaveVersion(
-        primary,
-        await setParameters(primary, { huge_pages: "on", huge_page_size: hasHugePages ? "3MB" : "0" }),
-      );
+    ["the standbys then apply it with a restart", async () => {
+      const { primary: newPrimary } = await cluster.settled();
+      await untilAllReport(newPrimary, "no node waits", (report) => report.pending_on_primary.length === 0);
+
+      for (const { id, pending_restart } of (await configOf(newPrimary)).members) {
+        if (pending_restart.length > 0) await completeMemberTask(cluster, cluster.node(id), "restart");
+      }
+
+      await assertOnAllNodes(cluster, "max_connections", "100");
+      await untilAllReport(newPrimary, "no node needs a restart", (report) => report.pending_restart.length === 0);
+    }],
+  ]);
+}
+
+/** Returns valid parameters with which PostgreSQL cannot start on this machine. */
+async function unavailableHugePages(): Promise<Record<string, string>> {
+  const hasHugePages = Number(await Deno.readTextFile("/proc/sys/vm/nr_hugepages")) > 0;
+  // No machine has pages of 3 MB. Some builds reject any size but the default, so it is set only if necessary.
+  return { huge_pages: "on", huge_page_size: hasHugePages ? "3MB" : "0" };
+}
+
+async function runFailedStartSteps(
+  t: Deno.TestContext,
+  { cluster, before: { primary } }: FaultUnderLoad,
+): Promise<void> {
+  const standby = await anyStandby(cluster);
+  const { version: goodVersion } = await configOf(primary);
+
+  await runSteps(t, cluster, [
+    ["a restarted node falls back to its previous configuration, and reports why", async () => {
+      const badVersion = await changeConfig(primary, { parameters: await unavailableHugePages() });
+      await untilAllHaveVersion(primary, badVersion);
+
+      // This returns only when the standby streams again.
       await completeMemberTask(cluster, standby, "restart");
 
-      const { members } = await config(primary);
-      const fault = members.find(({ id }) => id === standby.id)?.error ?? "";
-      assertMatch(fault, /failed to start with configuration/);
-      const later = await tryCtl(cluster, "config set work_mem=6MB");
-      assertMatch(later.out, /rejected the change: PostgreSQL failed to start/);
+      const { members } = await configOf(primary);
+      assertMatch(members.find(({ id }) => id === standby.id)?.error ?? "", /failed to start with configuration/);
+    }],
 
-      const rollback = await post(primary, "/v1/config/rollback", { version: goodVersion });
-      assert(rollback.kind === "ok", JSON.stringify(rollback));
-      const { version } = rollback.value as { version: number };
-      const view = await untilAllHaveVersion(primary, version);
-      assertEquals(view.members.map((member) => member.error), [null, null, null]);
-      assertEquals(view.parameters["huge_pages"], undefined);
-    },
-  ],
-  ["restarting the primary switches over first", async (scenario) => {
-    const { cluster, before: { primary, epoch } } = scenario;
+    ["ctl shows the error for a later change too", async () => {
+      const { out } = await tryCtl(cluster, "config set work_mem=6MB");
 
-    await completeMemberTask(cluster, primary, "restart");
+      assertMatch(out, /rejected the change: PostgreSQL failed to start/);
+    }],
 
-    const next = await cluster.settled();
-    assert(next.epoch > epoch && next.primary.id !== primary.id);
-    const [record] = await cluster.history();
-    assertEquals(record?.kind, "switchover");
-    // A server that was stopped on purpose is no failure, and nothing more is asked of it.
-    assert(!/PostgreSQL is not running in/.test(cluster.output()));
-  }],
-  [
-    "reinit clones a standby again, and is refused for the primary",
-    async (scenario) => {
-      const { cluster, before: { primary } } = scenario;
-      const [standby] = await cluster.standbys();
-      assert(standby);
-      const refused = await post(primary, `/v1/nodes/${primary.id}/reinit`, {});
-      assert(refused.kind !== "ok");
-      assertMatch(refused.detail, FAILOVER.isPrimary);
+    ["a rollback clears the error", async () => {
+      const version = await rollBackConfig(primary, goodVersion);
 
-      await completeMemberTask(cluster, standby, "reinit");
-    },
-  ],
-  CLONE_FROM_STANDBY,
-  [
-    "a standby streams from its cascade_from source, and from the primary while that is down",
-    async (scenario) => {
-      const { cluster, before: { primary } } = scenario;
-      const [standby, source] = await cluster.standbys();
-      assert(standby && source);
-      const cascade = async (from: number | null): Promise<void> => {
-        const path = `/v1/nodes/${standby.id}/tags`;
-        const { client } = primary.agent;
-        const response = await client.request("PUT", path, { cascade_from: from });
-        assert(response.kind === "ok", JSON.stringify(response));
-      };
-      const untilStreamsFrom = (node: PgNode): Promise<true> =>
-        until(async () => {
-          const sql = "select sender_port from pg_stat_wal_receiver where status = 'streaming'";
-          const { rows } = await standby.query(sql);
-          return rows[0]?.[0] === String(node.port) || null;
-        }, { what: `node ${standby.id} streams from node ${node.id}` });
+      const config = await untilAllHaveVersion(primary, version);
+      assertEquals(config.members.map(({ error }) => error), [null, null, null]);
+      assertEquals(config.parameters["huge_pages"], undefined);
+    }],
+  ]);
+}
 
-      await cascade(source.id);
+async function runPrimaryRestartSteps(t: Deno.TestContext, { cluster, before }: FaultUnderLoad): Promise<void> {
+  await t.step("it switches over first", async () => {
+    await completeMemberTask(cluster, before.primary, "restart");
+
+    const after = await cluster.settled();
+    const [newestChange] = await cluster.history();
+    assertGreater(after.epoch, before.epoch);
+    assertNotEquals(after.primary.id, before.primary.id);
+    assertEquals(newestChange?.kind, "switchover");
+  });
+
+  await t.step("no node logs the deliberately stopped server as a failure", () => {
+    assertNotMatch(cluster.output(), /PostgreSQL is not running in/);
+  });
+}
+
+async function refusesReinitOfPrimary({ before: { primary } }: FaultUnderLoad): Promise<void> {
+  const response = await post(primary, `/v1/nodes/${primary.id}/reinit`, {});
+
+  assert(response.kind !== "ok");
+  assertMatch(response.detail, FAILOVER.isPrimary);
+}
+
+async function clonesStandbyAgain({ cluster }: FaultUnderLoad): Promise<void> {
+  await completeMemberTask(cluster, await anyStandby(cluster), "reinit");
+}
+
+async function runCascadeSteps(t: Deno.TestContext, { cluster, before: { primary } }: FaultUnderLoad): Promise<void> {
+  const [standby, source] = await cluster.standbys();
+  assert(standby && source);
+  const setCascadeFrom = async (id: number | null): Promise<void> => {
+    okValue(await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { cascade_from: id }));
+  };
+  const untilStreamsFrom = (node: PgNode): Promise<void> =>
+    until(async () => {
+      const { rows } = await standby.query("select sender_port from pg_stat_wal_receiver where status = 'streaming'");
+      assertEquals(rows, [[`${node.port}`]]);
+    }, { what: `node ${standby.id} streams from node ${node.id}` });
+
+  await runSteps(t, cluster, [
+    ["it streams from the source that the tag names", async () => {
+      await setCascadeFrom(source.id);
+
       await untilStreamsFrom(source);
+    }],
 
+    ["it streams from the primary while its source is down", async () => {
       await source.kill();
+
       await untilStreamsFrom(primary);
+    }],
 
+    ["it returns to its source when that is back", async () => {
       source.restart();
-      await untilStreamsFrom(source);
 
+      await untilStreamsFrom(source);
+    }],
+
+    ["it streams from the primary once the tag is removed", async () => {
       // A change of tags is refused until the primary's node knows of a standby that can confirm commits.
       await until(async () => {
         const { sync } = await primary.agent.client.read<ClusterJson>("/v1/cluster");
         return sync?.standbys.includes(source.id) || null;
       }, { what: `node ${source.id} is a synchronous standby again` });
-      await cascade(null);
+
+      await setCascadeFrom(null);
+
       await untilStreamsFrom(primary);
-    },
-  ],
-];
+    }],
+  ]);
+}
+
+/** Runs the steps. Several of them change the primary. */
+export async function runParameterSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
+  const step = (name: string, run: (scenario: FaultUnderLoad) => Promise<void>): Promise<void> =>
+    runSteps(t, cluster, stepsUnderLoad([[name, run]]));
+  const group = (name: string, run: (t: Deno.TestContext, scenario: FaultUnderLoad) => Promise<void>): Promise<void> =>
+    runGroupUnderLoad(t, cluster, name, run);
+
+  await step("a dry run names the parameters that need a restart", namesParametersThatNeedRestart);
+  await group("the quota of the key-value store:", runQuotaSteps);
+  await step("a token with the operate permission cannot exclude a synchronous standby", limitsTagsOfOperators);
+  await group("a reloadable parameter:", runReloadSteps);
+  await group("a change is refused with the reason:", runRefusalSteps);
+  await group("cluster settings:", runClusterSettingSteps);
+  await group("pgraft's other settings, without a restart:", runPgraftSettingSteps);
+  await group("values of ALTER SYSTEM:", runAlterSystemSteps);
+  await step("standbys restart when a new primary has a higher max_connections (T30)", restartsStandbysForHigherLimit);
+  await group("a lower max_connections (T30):", runLowerLimitSteps);
+  await group("a value with which PostgreSQL cannot start:", runFailedStartSteps);
+  await group("a restart of the primary:", runPrimaryRestartSteps);
+  await step("reinit is refused for the primary", refusesReinitOfPrimary);
+  await step("reinit clones a standby again", clonesStandbyAgain);
+  await runSteps(t, cluster, stepsUnderLoad([CLONE_FROM_STANDBY]));
+  await group("a standby with the cascade_from tag:", runCascadeSteps);
+}

@@ -1,12 +1,17 @@
-// Runs the steps for parameters, pg_hba rules and health checks on one shared cluster. `stepsUnderLoad()` keeps clients
-// writing during a step, and checks that no acknowledged row is lost.
+// Tests `pgraft ctl`, the health checks and the cluster's configuration with real PostgreSQL servers. Starting a
+// cluster is slow, so the steps of four files share one of three nodes, and run in order until the first failure.
 
-import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
-import { COMMAND_STEPS } from "./commands.ts";
-import { HBA_SCENARIOS } from "./hba.ts";
-import { PARAMETER_SCENARIOS } from "./parameters.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { runCommandSteps } from "./commands.ts";
+import { runHealthCheckSteps } from "./haproxy.ts";
+import { runHbaSteps } from "./hba.ts";
+import { runParameterSteps } from "./parameters.ts";
 
-testOnCluster("cluster configuration:", {}, [
-  ...COMMAND_STEPS,
-  ...stepsUnderLoad([...PARAMETER_SCENARIOS, ...HBA_SCENARIOS]),
-]);
+Deno.test("cluster configuration:", (t) =>
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    await runCommandSteps(t, cluster);
+    await runHealthCheckSteps(t, cluster);
+    await runParameterSteps(t, cluster);
+    await runHbaSteps(t, cluster);
+  }));
