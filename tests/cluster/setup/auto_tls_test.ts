@@ -1,89 +1,119 @@
-// With raft.auto_tls, nodes get their certificates from the cluster secret alone. The configuration is written by hand.
+// With raft.auto_tls, nodes get their certificates from the cluster's shared secret alone, without `pgraft init`.
+//
+// The steps run in order on two nodes, whose directories are a/ and b/ in the shell's working directory. The first node
+// runs throughout. The second joins it, restarts, and is finally removed.
 
 import { assertMatch } from "@std/assert";
-import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { type InitMachine, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { type InitMachine, type InitShell, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
 
+/** A standby's state in the table of `ctl status`. */
+const STREAMING = / {2}streaming/;
+
+function raftAddressOf(machine: InitMachine): string {
+  return /--raft-listen (\S+)/.exec(machine.settings)?.[1] ?? "";
+}
+
+/** Turns a machine's flags into lines of pgraft.conf: `--router-read-only X` becomes `router.read_only = X`. */
+function configLinesOf(machine: InitMachine): string[] {
+  const flags = [...machine.settings.matchAll(/--(\w+)-(\S+) (\S+)/g)];
+  return flags.map(([, section, key = "", value]) => `${section}.${key.replaceAll("-", "_")} = ${value}`);
+}
+
+/** Creates a machine's directory with its pgraft.conf, an API token, and a random secret of its own. */
+async function configure(shell: InitShell, machine: InitMachine, ownLines: readonly string[]): Promise<void> {
+  const { directory } = machine;
+  const lines = [
+    ...ownLines,
+    `node.data_dir = ${directory}/data`,
+    `cluster.secret_file = ${directory}/secret`,
+    `api.token_file = ${directory}/token`,
+    "raft.auto_tls = true",
+    "raft.tls_names = db.example",
+    "postgresql.hba.all = hostssl all postgres 127.0.0.1/32 trust",
+    ...configLinesOf(machine),
+  ];
+  // When the test runs as root, the nodes run as another user.
+  const user = nodeAccount();
+  await shell.run(`mkdir ${directory}; cd ${directory}
+    (umask 077; openssl rand -hex 32 > secret; echo the-token-of-all-nodes > token)
+    ${user ? `chown -R ${user.name} .` : ""}
+    cat > pgraft.conf <<END\n${lines.join("\n")}\nEND`);
+}
+
+/** Repeats `read` until its text matches. Gives up at once if a node has crashed. */
+function untilMatches(shell: InitShell, read: () => string | Promise<string>, pattern: RegExp): Promise<void> {
+  return until(async () => assertMatch(await read(), pattern), { what: String(pattern), abortIf: shell.failure });
+}
+
 Deno.test("nodes that share only a secret use TLS:", async (t) => {
   await using shell = await openInitShell();
-  const { run } = shell;
-  const [first, second] = [shell.machine("a"), shell.machine("b")];
-  const peerPort = (machine: InitMachine): string => /--raft-listen (\S+)/.exec(machine.settings)?.[1] ?? "";
-
-  const configure = (machine: InitMachine, lines: string): Promise<string> => {
-    const flags = machine.settings.matchAll(/--(\w+)-(\S+) (\S+)/g);
-    const user = nodeAccount();
-    return run(`mkdir ${machine.directory}; cd ${machine.directory}
-      (umask 077; openssl rand -hex 32 > secret; echo the-token-of-all-nodes > token)
-      ${user ? `chown -R ${user.name} .` : ""}
-      cat > pgraft.conf <<END
-${lines}
-node.data_dir = ${machine.directory}/data
-cluster.secret_file = ${machine.directory}/secret
-api.token_file = ${machine.directory}/token
-raft.auto_tls = true
-raft.tls_names = db.example
-postgresql.hba.all = hostssl all postgres 127.0.0.1/32 trust
-${[...flags].map(([, section, key = "", value]) => `${section}.${key.replaceAll("-", "_")} = ${value}`).join("\n")}
-END`);
-  };
-
+  const first = shell.machine("a");
+  const second = shell.machine("b");
   const ctl = (machine: InitMachine, args: string): Promise<string> =>
-    run(`pgraft ctl --config ${machine.config} ${args}`);
-  const eventually = (read: () => string | Promise<string>, pattern: RegExp): Promise<void> =>
-    until(async () => assertMatch(await read(), pattern), {
-      what: String(pattern),
-      timeoutMs: 60_000,
-      abortIf: shell.failure,
-    });
+    shell.run(`pgraft ctl --config ${machine.config} ${args}`);
+  await configure(shell, first, ["node.id = 1", `cluster.members = 1@${raftAddressOf(first)}`]);
+  await configure(shell, second, ["node.id = 2", `cluster.join = ${raftAddressOf(first)}`]);
 
-  await configure(first, `node.id = 1\ncluster.members = 1@${peerPort(first)}`);
-  await configure(second, `node.id = 2\ncluster.join = ${peerPort(first)}`);
-  await run(`TMPDIR=/tmp pgraft serve --check --config ${first.config}`);
-  shell.serve(first);
-  await eventually(() => ctl(first, "status"), /primary/);
+  await t.step("serve --check accepts a configuration whose certificates do not exist yet", async () => {
+    await shell.run(`TMPDIR=/tmp pgraft serve --check --config ${first.config}`);
+  });
 
-  await t.step("a node with a wrong secret logs why it cannot join", async () => {
+  const hasStarted = await t.step("the first node becomes the primary", async () => {
+    shell.serve(first);
+
+    await untilMatches(shell, () => ctl(first, "status"), /primary/);
+  });
+  if (!hasStarted) return;
+
+  await t.step("a node with another secret logs why it cannot join", async () => {
     const node = shell.serve(second);
-    await eventually(node.output, /not signed by .* secret/);
-    await run(`pgraft stop --config ${second.config}`);
+
+    await untilMatches(shell, node.output, /not signed by .* secret/);
+    await shell.run(`pgraft stop --config ${second.config}`);
   });
 
   await t.step("a node joins with a secret that was rotated twice", async () => {
     await ctl(first, "token secret rotate");
     await ctl(first, "token secret rotate");
-
     await ctl(first, "token secret show > b/secret");
+
     shell.serve(second);
-    await eventually(() => ctl(first, "status"), / {2}streaming/);
+
+    await untilMatches(shell, () => ctl(first, "status"), STREAMING);
   });
 
-  await t.step("a member restarts even if its secret_file is wrong", async () => {
-    await run(`pgraft stop --postgres --config ${second.config}`);
-    await run("openssl rand -hex 32 > b/secret");
+  await t.step("a node that has joined restarts even if its secret_file is wrong", async () => {
+    await shell.run(`pgraft stop --postgres --config ${second.config}`);
+    await shell.run("openssl rand -hex 32 > b/secret");
+
     shell.serve(second);
-    await eventually(() => ctl(second, "status"), / {2}streaming/);
+
+    await untilMatches(shell, () => ctl(second, "status"), STREAMING);
   });
 
-  await t.step("a client verifies one node with another's ca.crt", async () => {
-    const authority = join(second.directory, "data", "tls", "ca.crt");
-    await eventually(
-      () =>
-        run(
-          `${findProgram("psql")} -Atc 'select ssl from pg_stat_ssl join pg_stat_replication using (pid)' ` +
-            `'host=db.example hostaddr=127.0.0.1 port=${second.routerPort} user=postgres ` +
-            `sslmode=verify-full sslrootcert=${first.directory}/data/tls/ca.crt' &&
-            openssl verify -CAfile ${authority} a/data/tls/node.crt`,
-        ),
-      /^t$/m,
-    );
+  await t.step(
+    "a client that verifies the second node with the first's ca.crt finds replication encrypted",
+    async () => {
+      const conninfo = `host=db.example hostaddr=127.0.0.1 port=${second.routerPort} user=postgres ` +
+        `sslmode=verify-full sslrootcert=${first.directory}/data/tls/ca.crt`;
+      const sql = "select ssl from pg_stat_ssl join pg_stat_replication using (pid)";
+
+      await untilMatches(shell, () => shell.run(`${findProgram("psql")} -Atc '${sql}' '${conninfo}'`), /^t$/m);
+    },
+  );
+
+  await t.step("the second node's ca.crt verifies the first node's certificate", async () => {
+    const verify = "openssl verify -CAfile b/data/tls/ca.crt a/data/tls/node.crt";
+
+    await untilMatches(shell, () => shell.run(verify), /: OK$/m);
   });
 
   await t.step("node remove lists the credentials that the removed machine still has", async () => {
-    const printed = await ctl(first, "node remove 2 --yes");
-    assertMatch(printed, /secret that you supplied stays valid.*from --api.*passwords.*The CA was not replaced/s);
+    const output = await ctl(first, "node remove 2 --yes");
+
+    assertMatch(output, /secret that you supplied stays valid.*from --api.*passwords.*The CA was not replaced/s);
   });
 });

@@ -1,11 +1,16 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+// A new cluster of three nodes bootstraps itself: one node runs initdb and becomes the primary, and the others clone
+// it. With `settle: false` a test starts before that has happened. The epoch grows with each change of primary.
+
+import { assert, assertEquals, assertGreater, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
+import { withTempDirectory } from "../../kits/base/directory.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { ownerOf, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import {
   commandLineOf,
   type PgCluster,
+  type PgClusterOptions,
   type PgNode,
   pidsInDirectory,
   processesNaming,
@@ -14,134 +19,172 @@ import {
 } from "../../kits/postgres/mod.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
-/** Returns the first node whose output matches a pattern, or null. */
-function findNodeThatLogged(cluster: PgCluster, pattern: RegExp): PgNode | null {
-  return cluster.nodes.find((node) => pattern.test(node.agent.process().output())) ?? null;
+function untilSomeNodeLogs(cluster: PgCluster, line: RegExp): Promise<PgNode> {
+  const hasLogged = ({ agent }: PgNode): boolean => line.test(agent.process().output());
+  return until(() => cluster.nodes.find(hasLogged) ?? null, { what: `a node logs ${line}` });
 }
 
-for (
-  const [when, pattern] of [
-    ["during initdb", /code=initdb_started/],
-    ["after initdb", /code=database_created/],
-    ["after the first promotion", AGENT.promoted],
-  ] as const
-) {
-  Deno.test(`all nodes get the same system identifier if the bootstrapping node is killed ${when}`, () =>
-    // Hand-written, so that three members could bootstrap it; with pgraft init the first node bootstraps alone.
-    withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
-      const firstNode = await until(() => findNodeThatLogged(cluster, pattern), { what: `a node writes ${pattern}` });
+async function systemIdentifierOf(node: PgNode): Promise<unknown> {
+  const { rows } = await until(() => node.query("select system_identifier from pg_control_system()"), {
+    what: `node ${node.id} accepts connections`,
+  });
+  return rows[0]?.[0];
+}
 
-      await firstNode.kill();
-      firstNode.restart();
+const CRASH_POINTS = [
+  { name: "during initdb", logLine: /code=initdb_started/ },
+  { name: "after initdb", logLine: /code=database_created/ },
+  { name: "after the first promotion", logLine: AGENT.promoted },
+];
+
+for (const { name, logLine } of CRASH_POINTS) {
+  Deno.test(`all nodes get the same system identifier if the bootstrapping node is killed ${name}`, () =>
+    // Configured by hand, any of the three nodes may bootstrap. With `pgraft init`, only the first would.
+    withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
+      const bootstrapper = await untilSomeNodeLogs(cluster, logLine);
+
+      await bootstrapper.kill();
+      bootstrapper.restart();
       await cluster.settled();
 
-      const systemIds = new Set<string>();
-      for (const node of cluster.nodes) {
-        const { rows } = await until(() => node.query("select system_identifier from pg_control_system()"), {
-          what: `node ${node.id} accepts connections`,
-        });
-        systemIds.add(rows[0]?.[0] ?? "");
-      }
-      assertEquals(systemIds.size, 1);
+      const identifiers = await Promise.all(cluster.nodes.map(systemIdentifierOf));
+      assertEquals(new Set(identifiers).size, 1);
     }));
 }
 
-Deno.test("no password appears in a command line, a log or an API response", async () => {
-  const commandLines: string[] = [];
-  using watch = new DisposableStack();
-  const prepare = (root: string): Promise<void> => {
-    const recordCommandLines = (): void => {
-      const pids = [...processesNaming(root), ...pidsInDirectory(root)];
-      for (const pid of pids) commandLines.push(commandLineOf(pid));
+/** Kills the primary's node, and starts it again after the failover. Returns that node. */
+async function failOver(cluster: PgCluster): Promise<PgNode> {
+  const { primary, epoch } = await cluster.settled();
+  await primary.kill();
+  await cluster.untilWritable(epoch);
+  primary.restart();
+  return primary;
+}
+
+const SAMPLE_EVERY_MS = 20;
+
+/** Samples the command lines of a cluster's processes, from `start()` until it is disposed of. */
+class CommandLineSampler extends DisposableStack {
+  readonly lines: string[] = [];
+
+  start(root: string): void {
+    const sample = (): void => {
+      for (const pid of [...processesNaming(root), ...pidsInDirectory(root)]) this.lines.push(commandLineOf(pid));
     };
-    watch.adopt(setInterval(recordCommandLines, 20), clearInterval);
-    return Promise.resolve();
-  };
+    this.adopt(setInterval(sample, SAMPLE_EVERY_MS), clearInterval);
+  }
+}
+
+/** A regular file that only its owner can read and write. */
+const PRIVATE_FILE_MODE = 0o100600;
+const MIN_PASSWORD_LENGTH = 20;
+
+/** Reads the password files of the standbys. Each has its own password there; a primary has no such file. */
+async function readPassfiles(cluster: PgCluster): Promise<{ password: string; mode: number | null }[]> {
+  return await Promise.all((await cluster.standbys()).map(async ({ agent }) => {
+    const path = join(agent.directory, "run", "passfile");
+    const password = (await Deno.readTextFile(path)).trim().split(":").at(-1) ?? "";
+    return { password, mode: (await Deno.stat(path)).mode };
+  }));
+}
+
+function assertHasNoneOf(passwords: Iterable<string>, text: string): void {
+  for (const password of [...passwords, TEST_PASSWORD]) assert(!text.includes(password), "a password has leaked");
+}
+
+Deno.test("in a bootstrap and a failover, the passwords", async (t) => {
+  using sampler = new CommandLineSampler();
+  // `prepare` runs before the first node starts.
+  const prepare = (root: string): Promise<void> => Promise.resolve(sampler.start(root));
 
   await withPgCluster({ prepare, settle: false }, async (cluster) => {
-    const passwords = new Set<string>();
-    // Only a standby has its password in a file.
-    const readPasswords = async (): Promise<void> => {
-      for (const node of await cluster.standbys()) {
-        const path = join(node.agent.directory, "run", "passfile");
-        assertEquals((await Deno.stat(path)).mode, 0o100600);
-        passwords.add((await Deno.readTextFile(path)).trim().split(":").at(-1) ?? "");
-      }
-    };
-
     // The failover makes the first primary a standby, so that its password can be read too.
-    const { primary } = await cluster.settled();
-    await readPasswords();
-    await primary.kill();
-    await cluster.untilWritable(1);
-    primary.restart();
     await cluster.settled();
-    watch.dispose();
+    const passfilesBefore = await readPassfiles(cluster);
+    await failOver(cluster);
+    await cluster.settled();
+    sampler.dispose();
+    const passfiles = [...passfilesBefore, ...await readPassfiles(cluster)];
+    const passwords = new Set(passfiles.map(({ password }) => password));
 
-    const responses = await Promise.all(
-      ["cluster", "explain", "failover/history", "status", "nodes"].map(async (path) => {
-        const node = cluster.nodes[0]?.agent.client;
-        return JSON.stringify(await node?.request("GET", `/v1/${path}`));
-      }),
-    );
-    const texts = [commandLines.join("\n"), cluster.output(), responses.join("\n")];
-    await readPasswords();
+    await t.step("are in files that only their owner can read", () => {
+      for (const { mode } of passfiles) assertEquals(mode, PRIVATE_FILE_MODE);
+    });
 
-    assertEquals(passwords.size, cluster.nodes.length);
-    for (const password of passwords) assert(password.length > 20);
-    for (const password of [...passwords, TEST_PASSWORD]) {
-      for (const text of texts) assert(!text.includes(password));
-    }
+    await t.step("differ for each node", () => {
+      assertEquals(passwords.size, cluster.nodes.length);
+    });
 
-    // The sampling was frequent enough to see short-lived programs.
-    assertMatch(commandLines.join("\n"), /pg_basebackup/);
+    await t.step("are long", () => {
+      for (const password of passwords) assertGreater(password.length, MIN_PASSWORD_LENGTH);
+    });
+
+    await t.step("appear in no command line", () => {
+      const commandLines = sampler.lines.join("\n");
+
+      assertMatch(commandLines, /pg_basebackup/, "the sampling was frequent enough to see short-lived programs");
+      assertHasNoneOf(passwords, commandLines);
+    });
+
+    await t.step("appear in no API response", async () => {
+      for (const path of ["cluster", "explain", "failover/history", "status", "nodes"]) {
+        const response = await cluster.node(1).agent.client.request("GET", `/v1/${path}`);
+
+        assertHasNoneOf(passwords, JSON.stringify(response));
+      }
+    });
+
+    await t.step("appear in no log", () => {
+      assertHasNoneOf(passwords, cluster.output());
+    });
   });
 });
 
-/** Creates a bundle that needs no module cache, and a copy of Deno that any user can run. Returns the command. */
-async function bundleForAnyUser(root: string): Promise<string[]> {
-  const deno = join(root, "deno");
+/** Returns the options for nodes that run as this user, who cannot read the repository or root's module cache. */
+async function optionsToRunAs({ uid, gid }: { uid: number; gid: number }, home: string): Promise<PgClusterOptions> {
+  await Deno.chmod(home, 0o755);
+  const deno = join(home, "deno");
   await Deno.copyFile(Deno.execPath(), deno);
   await Deno.chmod(deno, 0o755);
-  return [deno, "run", "-A", "--no-config", await bundleProgram(root)];
+  const bundle = await bundleProgram(home);
+  const cache = join(home, "cache");
+  await Deno.mkdir(cache);
+  await Deno.chown(cache, uid, gid);
+
+  const dropPrivileges = ["setpriv", `--reuid=${uid}`, `--regid=${gid}`, "--clear-groups"];
+  return {
+    command: [...dropPrivileges, "env", `HOME=${home}`, `DENO_DIR=${cache}`, deno, "run", "-A", "--no-config", bundle],
+    prepare: async (root) => {
+      for (const path of [root, join(root, "secret"), join(root, "token")]) {
+        // Not every kind of cluster has these files.
+        await Deno.chown(path, uid, gid).catch(() => {});
+      }
+    },
+  };
 }
 
 Deno.test({
-  name: "a cluster started by an unprivileged user bootstraps and fails over",
+  name: "a cluster that is started by an unprivileged user",
+  // Only root can switch to another user.
   ignore: Deno.uid() !== 0,
-  fn: async () => {
-    const root = await Deno.makeTempDir({ prefix: "pgraft-user-" });
-    try {
-      await Deno.chmod(root, 0o755);
-      const owner = ownerOf("postgres") ?? ownerOf("nobody");
-      assert(owner);
-      const pgraftCommand = await bundleForAnyUser(root);
-      const cache = join(root, "cache");
-      await Deno.mkdir(cache);
-      await Deno.chown(cache, owner.uid, owner.gid);
-      const user = [`--reuid=${owner.uid}`, `--regid=${owner.gid}`];
+  fn: (t) =>
+    withTempDirectory(async (home) => {
+      const user = ownerOf("postgres") ?? ownerOf("nobody");
+      assert(user);
 
-      await withPgCluster({
-        command: ["setpriv", ...user, "--clear-groups", "env", `HOME=${root}`, `DENO_DIR=${cache}`, ...pgraftCommand],
-        prepare: async (top) => {
-          for (const path of [top, join(top, "secret"), join(top, "token")]) {
-            await Deno.chown(path, owner.uid, owner.gid).catch(() => {});
-          }
-        },
-      }, async (cluster) => {
-        const { primary, epoch } = await cluster.settled();
-        for (const pid of primary.processes()) {
-          assertEquals((await Deno.stat(`/proc/${pid}`)).uid, owner.uid);
-        }
+      await withPgCluster(await optionsToRunAs(user, home), async (cluster) => {
+        await t.step("runs PostgreSQL as that user", async () => {
+          const { primary } = await cluster.settled();
 
-        await primary.kill();
-        await cluster.untilWritable(epoch);
-        primary.restart();
-        await untilLogged(primary, /code=replication_started|code=postgres_starting/);
-        await cluster.settled();
+          for (const pid of primary.processes()) assertEquals((await Deno.stat(`/proc/${pid}`)).uid, user.uid);
+        });
+
+        await t.step("gets its former primary back as a standby after a failover", async () => {
+          const formerPrimary = await failOver(cluster);
+
+          await untilLogged(formerPrimary, /code=replication_started|code=postgres_starting/);
+          await cluster.settled();
+        });
       });
-    } finally {
-      await Deno.remove(root, { recursive: true });
-    }
-  },
+    }),
 });
