@@ -1,6 +1,13 @@
-// Drives the web UI of a three-node cluster in Chromium. The steps share one cluster and one tab, and run in order.
-
-import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+/**
+ * Drives the web UI of a three-node cluster in Chromium. Each action's button opens a dialog with a "plan", which is
+ * the result of a dry run, and the action runs only when that plan is confirmed.
+ *
+ * The steps share the cluster, and run in order. They are grouped by subject. Each group begins on the overview of a
+ * tab that is signed in as an administrator, and leaves the cluster working.
+ *
+ * @module
+ */
+import { assert, assertEquals, assertMatch, assertNotEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { present, quoteIdentifier, quoteLiteral, sendSignal } from "../../../base/mod.ts";
 import { accessibilityFaults, type Browser, type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
 import {
@@ -21,6 +28,7 @@ import {
   connectPostgres,
   LEDGER_TABLE,
   type PgCluster,
+  type PgNode,
   TEST_PASSWORD,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
@@ -28,20 +36,31 @@ import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
-const maintenanceEndedMessage = (node: string): string => `${node} is back in service.`;
-const maintenanceStartedMessage = (node: string): string => `${node} is in maintenance.`;
 const PAUSE_BUTTON = "Pause…";
 const RELOAD_BUTTON = "Reload";
-const reloadedMessage = (node: string): string => `Reloaded: ${node}.`;
-const restartedMessage = (node: string): string => `${node} was restarted.`;
-const sessionDatabaseMessage = (database: string): string => `in database ${database}. Session`;
-const sessionOwnerMessage = (owner: string): string => `The session belongs to ${owner}`;
 const SET_PARAMETER_BUTTON = "Set a parameter";
-const switchoverDoneMessage = (nodeId: number): string => `node${nodeId} is the primary.`;
-const TOKEN_REFUSED = "The token was rejected";
+const TOKEN_REJECTED = "The token was rejected";
+
+const ENABLED_CONFIRM_BUTTON = "dialog .primary:enabled";
+/** The activity view shows sessions as a tree, in which each is below the one that blocks it. */
+const BLOCKING_SESSION = ".session[aria-level='1']";
+const BLOCKED_SESSION = ".session[aria-level='2']";
+
+const OVERVIEW = "";
+const ALL_VIEWS = [
+  OVERVIEW,
+  "activity",
+  "history",
+  "settings",
+  "backups",
+  "upgrade",
+  "node/1",
+  "node/1/postgresql",
+  "change/2",
+];
 
 const XSS_PAYLOAD = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
-const VIEWS = ["", "activity", "history", "settings", "backups", "upgrade", "node/1", "node/1/postgresql", "change/2"];
+/** The timeout of a statement that is meant to stay blocked. */
 const LONG_WAIT_MS = 600_000;
 const QUERY_CANCELED = "57014";
 
@@ -51,342 +70,536 @@ interface Fixture {
   readonly tab: BrowserTab;
 }
 
-/** Opens an action's dialog and returns its dry run. Also checks that the command it offers is valid for ctl. */
-async function openPlan(tab: BrowserTab, label: string, fields = {}): Promise<string> {
-  const text = await planAction(tab, label, fields);
-  const line = await tab.textOf("dialog .command code");
-  const [program, ...args] = line.replaceAll(/'[^']*'/g, "TEXT").split(" ");
-  assertEquals([program, findUnknownUsage(args)], ["pgraft", null], line);
-  return text;
+/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
+async function step(t: Deno.TestContext, name: string, run: () => void | Promise<void>): Promise<void> {
+  assert(await t.step(name, run), "The later steps were not tried");
 }
 
-async function signsIn({ cluster, browser }: Fixture): Promise<void> {
-  const { client } = cluster.node(2).agent;
-  const tab = await browser.openTab();
-  await tab.goTo(`${client.url}/`);
+/** Adds a step that checks what the tab shows at this moment. */
+async function testAccessibility(t: Deno.TestContext, tab: BrowserTab, what: string): Promise<void> {
+  await step(t, `${what} passes the accessibility checks`, async () => {
+    assertEquals(await accessibilityFaults(tab), []);
+  });
+}
 
-  await tab.type("[name=token]", "no-such-token");
-  await tab.press("Enter");
-  await tab.untilText("[role=alert]", TOKEN_REFUSED);
-  assertEquals(await accessibilityFaults(tab), []);
-  assertEquals(await tab.textOf(".node"), "");
+/** Opens an action's dialog and returns its text. Fails unless the equivalent command that it shows is valid. */
+async function openPlan(tab: BrowserTab, button: string, fields = {}): Promise<string> {
+  const plan = await planAction(tab, button, fields);
 
-  const token = (await runCtl(cluster, "token create wall --permission read")).trim();
-  // Node 2 applies a change a moment after the node that ctl has called.
-  const untilStatus = (wanted: number): Promise<true> =>
-    until(async () => {
-      const headers = { authorization: `Bearer ${token}` };
-      const { status } = await client.fetchUnauthenticated("/v1/status", { method: "HEAD", headers });
-      return status === wanted || null;
-    }, { what: `node 2 answers the token with ${wanted}` });
-  await untilStatus(200);
+  const command = await tab.textOf("dialog .command code");
+  // A quoted argument may contain spaces.
+  const [program, ...args] = command.replaceAll(/'[^']*'/g, "TEXT").split(" ");
+  assertEquals(program, "pgraft", command);
+  assertEquals(findUnknownUsage(args), null, command);
+  return plan;
+}
 
+/** Plans and confirms an action, and returns the message that reports its outcome. */
+async function performAction(tab: BrowserTab, button: string, fields = {}): Promise<string> {
+  await openPlan(tab, button, fields);
+  return await confirmPlan(tab);
+}
+
+async function signIn(tab: BrowserTab, token: string): Promise<void> {
   await tab.type("[name=token]", token);
   await tab.press("Enter");
-  await tab.untilText(".node", WEB_UI.primaryRole);
-  assertEquals(await tab.textOf("main button:enabled:not(.plain)"), "");
-  await showView(tab, "node/1");
-  assertStringIncludes(await tab.textOf("main"), "Viewing logs requires the administer permission");
-
-  await runCtl(cluster, "token revoke wall");
-  await untilStatus(401);
-  await tab.tools.send("Page.reload");
-  await tab.untilText("[role=alert]", TOKEN_REFUSED);
-  assertEquals(await tab.run("sessionStorage.getItem('token')"), null);
-  assertEquals(scriptErrors(tab), []);
 }
 
-async function switchesOver({ cluster, tab }: Fixture): Promise<void> {
-  const { primary, epoch } = await cluster.settled();
-  using _session = await connectPostgres({ address: present(cluster.routers()[0], "a router"), user: "postgres" });
-  await tab.untilText(".router", "1 client");
-
-  const text = await openPlan(tab, WEB_UI.switchoverButton);
-  assertMatch(
-    text,
-    /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would be terminated[^]*pgraft ctl switchover/,
-  );
-  assertEquals(await accessibilityFaults(tab), []);
-  assertEquals((await cluster.untilWritable()).epoch, epoch, "a dry run changes nothing");
-
-  const outcome = await confirmPlan(tab);
-  const next = (await cluster.settled()).primary;
-  assertEquals([outcome, next === primary], [switchoverDoneMessage(next.id), false]);
-  await tab.untilText(".node.primary", `node${next.id}`);
-
-  // The replay shows the cluster as it was at each step of the switchover.
-  await tab.click(".change a", WEB_UI.replayLink);
-  await tab.untilText(".steps", WEB_UI.failoverSteps);
-  await tab.click(".steps button", "Before");
-  await tab.untilText(".node.primary", `node${primary.id}`);
-  await tab.click(".steps button", WEB_UI.openStep);
-  await tab.untilText(".node.primary", `node${next.id}`);
+/** A node learns of a new or revoked token a moment after the node that ctl has called. */
+async function untilTokenGets(expectedStatus: number, { agent }: PgNode, token: string): Promise<void> {
+  const headers = { authorization: `Bearer ${token}` };
+  await until(async () => {
+    const { status } = await agent.client.fetchUnauthenticated("/v1/status", { method: "HEAD", headers });
+    return status === expectedStatus || null;
+  }, { what: `the node answers the token with ${expectedStatus}` });
 }
 
-async function worksByKeyboard({ cluster, tab }: Fixture): Promise<void> {
-  const focused = (): Promise<string> => tab.run("document.activeElement.textContent");
-  const tabTo = (label: string): Promise<true> =>
-    until(async () => {
-      await tab.press("Tab");
-      return await focused() === label || null;
-    }, { what: `Tab leads to ${label}` });
-
-  // Closing the dialog returns the focus to the button that opened it.
-  await tabTo(PAUSE_BUTTON);
-  await tab.press("Enter");
-  await tab.untilText("dialog", "is not replaced until you resume");
-  await closeDialog(tab);
-  assertEquals(await focused(), PAUSE_BUTTON, "the focus has returned");
-
-  await tab.press("Enter");
-  await tabTo("Pause");
-  await tab.press("Enter");
-  await tab.untilText(".summary", "Writable, but failover is paused.");
-  await closeDialog(tab);
-
-  await openPlan(tab, "Resume");
-
-  await confirmPlan(tab);
-  await until(async () => !(await cluster.view()).paused || null, { what: "failover is resumed" });
+function focusedText(tab: BrowserTab): Promise<string> {
+  return tab.run("document.activeElement.textContent");
 }
 
-async function changesSettings({ cluster, tab }: Fixture): Promise<void> {
-  await showView(tab, "settings");
-  await tab.click("main button", SET_PARAMETER_BUTTON);
-  await tab.type("dialog [name=name]", "work_mem");
-  await tab.type("dialog [name=value]", "much");
-  await tab.press("Enter");
-  await tab.untilText("dialog", /Preflight check failed. PostgreSQL rejected the configuration/);
-  assertEquals(await tab.textOf("dialog .primary:enabled"), "");
-  await closeDialog(tab);
-
-  const fields = { name: "shared_buffers", value: "48MB", comment: XSS_PAYLOAD };
-  assertMatch(await openPlan(tab, SET_PARAMETER_BUTTON, fields), /shared_buffers = 48MB[^]*after a restart/);
-  assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
-  await confirmPlan(tab);
-  await showView(tab, "");
-  await tab.untilText("[data-code=restart]", "shared_buffers");
-
-  await showView(tab, "history");
-  await tab.untilText("main", /shared_buffers = 48MB[^]*Audit log[^]*token_file[^]*POST \/v1\/config/);
-  assertStringIncludes(await tab.textOf("main"), XSS_PAYLOAD);
-  assertEquals((await tab.textOf("main")).includes("dry_run"), false);
-
-  assertStringIncludes(await openPlan(tab, "Roll back to"), "shared_buffers");
-  await confirmPlan(tab);
-  assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
-}
-
-async function actsOnNode({ cluster, tab }: Fixture): Promise<void> {
-  await cluster.settled();
-  const standby = present((await cluster.standbys())[0], "a standby");
-  const name = `node${standby.id}`;
-  await tab.click(".node", name);
-  await tab.untilText("main", /Standby, streaming[^]*free[^]*Replication slots/);
-
-  const pid = standby.postmaster();
-  for (
-    const [label, outcome] of [
-      ["Maintenance", maintenanceStartedMessage(name)],
-      ["End maintenance", maintenanceEndedMessage(name)],
-      [RELOAD_BUTTON, reloadedMessage(name)],
-      ["Restart", restartedMessage(name)],
-    ] as const
-  ) {
-    await openPlan(tab, label);
-    assertEquals(await confirmPlan(tab), outcome);
-  }
-  await cluster.settled();
-  assert(standby.postmaster() !== pid);
-
-  await showView(tab, "");
-  assertStringIncludes(await openPlan(tab, "Add a node"), "With 4 voting nodes, the quorum tolerates 1 failure");
-  await closeDialog(tab);
-}
-
-async function backsUp({ cluster, tab }: Fixture): Promise<void> {
-  await untilRestorable(cluster);
-  await tab.untilText(".summary", /Restorable to \d+ s ago/);
-
-  await showView(tab, "backups");
-  await openPlan(tab, "Back up", { name: "by-button" });
-  await confirmPlan(tab);
-  await tab.untilText("table", "by-button");
-
-  assertMatch(
-    await openPlan(tab, "Restore"),
-    /restores backup \S+, and replays[^]*pgraft ctl backup restore --time \d{4}-/,
-  );
-  await closeDialog(tab);
-}
-
-async function showsBlockers({ cluster, tab }: Fixture): Promise<void> {
-  const { primary } = await cluster.settled();
-
-  // Put the payload into every string that the web UI displays: role, database, parameter, log and statement.
-  const [name, text] = [quoteIdentifier(XSS_PAYLOAD), quoteLiteral(XSS_PAYLOAD)];
-  await primary.query(`create role ${name} login superuser password '${TEST_PASSWORD}'`);
-  await primary.query(`create database ${name}`);
-  await runCtl(cluster, `config set 'app.note=${XSS_PAYLOAD}' --comment '${XSS_PAYLOAD}'`);
-  const login = { address: { host: "127.0.0.1", port: primary.port }, user: XSS_PAYLOAD, database: XSS_PAYLOAD };
-  using holder = await connectPostgres(login);
-  using waiter = await connectPostgres(login);
-  await holder.query(`set application_name = ${text}; create table orders ()`);
-  await holder.query(`select ${text}::int`).catch(() => {});
-  await holder.query(`begin; lock orders; select ${text}`);
-  const waiting = waiter.query("table orders", LONG_WAIT_MS).then(() => "done", (error) => error.code);
-
-  await tab.untilText("[data-code=locks]", sessionDatabaseMessage(XSS_PAYLOAD));
-  for (const route of ["settings", "history", `node/${primary.id}/postgresql`, "activity"]) {
-    await showView(tab, route);
-    await tab.untilText("main", XSS_PAYLOAD);
-  }
-  const row = await tab.untilText(".session[aria-level='1']", "blocking others");
-  assertEquals(row.split(XSS_PAYLOAD).length - 1, 4, "user, database, application and statement");
-  await tab.untilText(".session[aria-level='2']", /blocked by \d+[^]*table orders/);
-  await assertAllViewsAccessible(tab);
-
-  // In the tree of sessions, level 1 is the lock holder and level 2 is the session that it blocks.
-  await showView(tab, "activity");
-  await tab.click(".session[aria-level='2'] button", "Cancel");
-  await confirmPlan(tab);
-  assertEquals(await waiting, QUERY_CANCELED);
-
-  await tab.click(".session[aria-level='1'] button", "Terminate");
-  await tab.untilText("dialog", sessionOwnerMessage(XSS_PAYLOAD));
-  await confirmPlan(tab);
-  await waiter.query("table orders");
-
-  // Only the web UI's own script and image exist, so the payload has created no element.
-  assertEquals(await tab.run("[document.scripts.length, document.images.length]"), [1, 1]);
-}
-
-async function assertAllViewsAccessible(tab: BrowserTab): Promise<void> {
-  for (const screen of [PHONE, LAPTOP]) {
-    await tab.setScreen(screen);
-    for (const route of VIEWS) {
-      await showView(tab, route);
-      const where = `#/${route} at ${screen.width} px`;
-      assertEquals(await accessibilityFaults(tab), [], where);
-      assert(await tab.run("document.documentElement.scrollWidth <= innerWidth"), where);
-    }
-  }
-}
-
-async function hidesCancelForWaitingCommit({ cluster, tab }: Fixture): Promise<void> {
-  const { primary } = await cluster.settled();
-  const standbys = await cluster.standbys();
-  const receivers = await Promise.all(
-    standbys.map(async (standby) => Number((await standby.query("select pid from pg_stat_wal_receiver")).rows[0]?.[0])),
-  );
-  await showView(tab, "activity");
-  await runCtl(cluster, "failover pause");
-
-  // With all WAL receivers stopped, no standby can acknowledge the commit.
-  for (const pid of receivers) sendSignal(pid, "SIGSTOP");
-  const commit = primary.query(`insert into ${LEDGER_TABLE} values (1, 1)`, LONG_WAIT_MS).catch(() => {});
-  try {
-    const row = await tab.untilText(".session", "waiting for standbys");
-    assertMatch(row, /cannot be canceled[^]*Terminate…/);
-    assertEquals(row.includes("Cancel…"), false);
-  } finally {
-    for (const pid of receivers) sendSignal(pid, "SIGCONT");
-    await commit;
-    await runCtl(cluster, "failover resume");
-  }
-}
-
-async function survivesNodeFailures({ cluster, browser }: Fixture): Promise<void> {
-  const { primary, epoch } = await cluster.settled();
-  const tab = await openWebUi(browser, primary);
-  await tab.untilText("[data-chart=commit_ms]", /\d m?s\s+(\d\d:\d\d\s+){3}peak/);
-  await openPlan(tab, RELOAD_BUTTON);
-
-  // Record the highest number of primaries that the diagram ever shows at once.
-  await tab.run(`globalThis.mostPrimaries = 0; new MutationObserver(() => {
-    const roles = [...document.querySelectorAll(".role")].filter((one) => one.textContent.startsWith("Primary"));
-    mostPrimaries = Math.max(mostPrimaries, roles.length);
-  }).observe(document.body, { subtree: true, characterData: true, childList: true })`);
-
-  await primary.kill();
-  const next = (await cluster.untilWritable(epoch)).primary;
-  await tab.untilText(".node.primary", `node${next.id}`);
-  await tab.untilText("[data-code=node_unreachable]", `pgraft on node${primary.id} is unreachable`);
-  await tab.untilText("dialog", "The primary has changed");
-  assertEquals(await tab.textOf("dialog .primary:enabled"), "");
-  await closeDialog(tab);
-  await tab.untilText("[data-code=failover]", "No acknowledged commit was lost");
-  assertEquals(await tab.run("mostPrimaries"), 1);
-  assertEquals(await accessibilityFaults(tab), []);
-
-  // With a second node down, there is no quorum.
-  await next.kill();
-  await tab.untilText(".summary", /The cluster state is unknown: 1 of 3 nodes[^]*may be out of date/);
-  assertEquals(await accessibilityFaults(tab), []);
-
-  await present(cluster.nodes.find((node) => node !== primary && node !== next), "a third node").kill();
-  await tab.untilText(".summary", /All nodes are unreachable. This data is out of date[^]*\d+ s ago/);
-  assertEquals(await accessibilityFaults(tab), []);
-
-  for (const node of cluster.nodes) node.restart();
-  await tab.untilText("h1", /^Writable/);
-  assertEquals(scriptErrors(tab), []);
-  assertEquals(externalRequests(cluster, tab), []);
+async function pressTabUntilFocused(tab: BrowserTab, label: string): Promise<void> {
+  await until(async () => {
+    await tab.press("Tab");
+    return await focusedText(tab) === label || null;
+  }, { what: `Tab leads to ${label}` });
 }
 
 /** Returns the URLs that the tab has requested from anything but the cluster's nodes. */
 function externalRequests({ nodes }: PgCluster, { requests }: BrowserTab): string[] {
-  const members = nodes.map(({ agent }) => `${agent.client.url}/`);
   // Chromium draws the icon of a date field from a data: address.
-  return requests.filter((url) => !["data:", ...members].some((prefix) => url.startsWith(prefix)));
+  const ownPrefixes = ["data:", ...nodes.map(({ agent }) => `${agent.client.url}/`)];
+  return requests.filter((url) => !ownPrefixes.some((prefix) => url.startsWith(prefix)));
 }
 
-async function rehearsesUpgrade({ tab }: Fixture): Promise<void> {
+async function walReceiverPid(standby: PgNode): Promise<number> {
+  const { rows } = await standby.query("select pid from pg_stat_wal_receiver");
+  return Number(rows[0]?.[0]);
+}
+
+/** Keeps the highest number of primaries that the diagram shows at once in the page's variable `mostPrimaries`. */
+async function countPrimariesFromNowOn(tab: BrowserTab): Promise<void> {
+  await tab.run(`globalThis.mostPrimaries = 0; new MutationObserver(() => {
+    const roles = [...document.querySelectorAll(".role")].filter((one) => one.textContent.startsWith("Primary"));
+    mostPrimaries = Math.max(mostPrimaries, roles.length);
+  }).observe(document.body, { subtree: true, characterData: true, childList: true })`);
+}
+
+/** Uses a tab of its own, which is not signed in. */
+async function testTokens(t: Deno.TestContext, { cluster, browser }: Fixture): Promise<void> {
+  const node = cluster.node(2);
+  const tab = await browser.openTab();
+  await tab.goTo(`${node.agent.client.url}/`);
+
+  await step(t, "an invalid token is rejected, and reveals no node", async () => {
+    await signIn(tab, "no-such-token");
+
+    await tab.untilText("[role=alert]", TOKEN_REJECTED);
+    assertEquals(await tab.textOf(".node"), "");
+  });
+  await testAccessibility(t, tab, "the sign-in form");
+
+  const readToken = (await runCtl(cluster, "token create wall --permission read")).trim();
+  await untilTokenGets(200, node, readToken);
+
+  await step(t, "a read-only token shows the cluster with all actions disabled", async () => {
+    await signIn(tab, readToken);
+
+    await tab.untilText(".node", WEB_UI.primaryRole);
+    assertEquals(await tab.textOf("main button:enabled:not(.plain)"), "");
+  });
+
+  await step(t, "a read-only token does not show a node's logs", async () => {
+    await showView(tab, "node/1");
+
+    assertStringIncludes(await tab.textOf("main"), "Viewing logs requires the administer permission");
+  });
+
+  await step(t, "a revoked token is discarded at the next reload", async () => {
+    await runCtl(cluster, "token revoke wall");
+    await untilTokenGets(401, node, readToken);
+
+    await tab.tools.send("Page.reload");
+
+    await tab.untilText("[role=alert]", TOKEN_REJECTED);
+    assertEquals(await tab.run("sessionStorage.getItem('token')"), null);
+  });
+
+  await step(t, "no script has failed on a rejected token", () => {
+    assertEquals(scriptErrors(tab), []);
+  });
+}
+
+async function testSwitchover(t: Deno.TestContext, { cluster, tab }: Fixture): Promise<void> {
+  const { primary: oldPrimary, epoch } = await cluster.settled();
+  using _session = await connectPostgres({ address: present(cluster.routers()[0], "a router"), user: "postgres" });
+  await tab.untilText(".router", "1 client");
+
+  await step(t, "the plan says what happens to the one client session", async () => {
+    const plan = await openPlan(tab, WEB_UI.switchoverButton);
+
+    assertMatch(
+      plan,
+      /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would be terminated[^]*pgraft ctl switchover/,
+    );
+  });
+  await testAccessibility(t, tab, "the dialog");
+
+  await step(t, "the plan alone does not change the primary", async () => {
+    const writable = await cluster.untilWritable();
+
+    // Each change of primary begins a new epoch.
+    assertEquals(writable.epoch, epoch);
+  });
+
+  await step(t, "confirming the plan makes another node the primary", async () => {
+    const outcome = await confirmPlan(tab);
+
+    const { primary: newPrimary } = await cluster.settled();
+    assertNotEquals(newPrimary.id, oldPrimary.id);
+    assertEquals(outcome, `node${newPrimary.id} is the primary.`);
+    await tab.untilText(".node.primary", `node${newPrimary.id}`);
+  });
+
+  await step(t, "the replay shows the primary before and after the switchover", async () => {
+    const { primary: newPrimary } = await cluster.settled();
+    await tab.click(".change a", WEB_UI.replayLink);
+    await tab.untilText(".steps", WEB_UI.failoverSteps);
+
+    await tab.click(".steps button", "Before");
+    await tab.untilText(".node.primary", `node${oldPrimary.id}`);
+
+    await tab.click(".steps button", WEB_UI.openStep);
+    await tab.untilText(".node.primary", `node${newPrimary.id}`);
+  });
+}
+
+async function testPausingFailover(t: Deno.TestContext, { cluster, tab }: Fixture): Promise<void> {
+  await step(t, "closing a dialog returns the focus to the button that opened it", async () => {
+    await pressTabUntilFocused(tab, PAUSE_BUTTON);
+    await tab.press("Enter");
+    await tab.untilText("dialog", "is not replaced until you resume");
+
+    await closeDialog(tab);
+
+    assertEquals(await focusedText(tab), PAUSE_BUTTON);
+  });
+
+  await step(t, "failover can be paused with only the keyboard", async () => {
+    await tab.press("Enter");
+    await pressTabUntilFocused(tab, "Pause");
+    await tab.press("Enter");
+
+    await tab.untilText(".summary", "Writable, but failover is paused.");
+    await closeDialog(tab);
+  });
+
+  await step(t, "failover can be resumed", async () => {
+    await performAction(tab, "Resume");
+
+    await until(async () => !(await cluster.view()).paused || null, { what: "failover is resumed" });
+  });
+}
+
+async function testSettings(t: Deno.TestContext, { cluster, tab }: Fixture): Promise<void> {
+  await showView(tab, "settings");
+
+  await step(t, "a value that PostgreSQL rejects cannot be confirmed", async () => {
+    await tab.click("main button", SET_PARAMETER_BUTTON);
+    await tab.type("dialog [name=name]", "work_mem");
+    await tab.type("dialog [name=value]", "much");
+    await tab.press("Enter");
+
+    await tab.untilText("dialog", /Preflight check failed. PostgreSQL rejected the configuration/);
+    assertEquals(await tab.textOf(ENABLED_CONFIRM_BUTTON), "");
+    await closeDialog(tab);
+  });
+
+  await step(t, "the plan says that a parameter needs a restart", async () => {
+    const fields = { name: "shared_buffers", value: "48MB", comment: XSS_PAYLOAD };
+
+    const plan = await openPlan(tab, SET_PARAMETER_BUTTON, fields);
+
+    assertMatch(plan, /shared_buffers = 48MB[^]*after a restart/);
+  });
+
+  await step(t, "the plan alone does not change the parameter", async () => {
+    assertNotMatch(await runCtl(cluster, "config show"), /48MB/);
+  });
+
+  await step(t, "the overview reports the pending restart once the plan is confirmed", async () => {
+    await confirmPlan(tab);
+    await showView(tab, OVERVIEW);
+
+    await tab.untilText("[data-code=restart]", "shared_buffers");
+  });
+
+  await step(t, "the history lists the change with its comment as text, but not its dry run", async () => {
+    await showView(tab, "history");
+
+    await tab.untilText("main", /shared_buffers = 48MB[^]*Audit log[^]*token_file[^]*POST \/v1\/config/);
+    const history = await tab.textOf("main");
+    assertStringIncludes(history, XSS_PAYLOAD);
+    assertNotMatch(history, /dry_run/);
+  });
+
+  await step(t, "the change can be rolled back from the history", async () => {
+    const plan = await openPlan(tab, "Roll back to");
+    await confirmPlan(tab);
+
+    assertStringIncludes(plan, "shared_buffers");
+    assertNotMatch(await runCtl(cluster, "config show"), /48MB/);
+  });
+}
+
+async function testNodeActions(t: Deno.TestContext, { cluster, tab }: Fixture): Promise<void> {
+  await cluster.settled();
+  const standby = present((await cluster.standbys())[0], "a standby");
+  const name = `node${standby.id}`;
+
+  await step(t, "clicking a standby shows its details", async () => {
+    await tab.click(".node", name);
+
+    await tab.untilText("main", /Standby, streaming[^]*free[^]*Replication slots/);
+  });
+
+  await step(t, "the standby can enter and leave maintenance", async () => {
+    assertEquals(await performAction(tab, "Maintenance"), `${name} is in maintenance.`);
+    assertEquals(await performAction(tab, "End maintenance"), `${name} is back in service.`);
+  });
+
+  await step(t, "the standby can be reloaded", async () => {
+    assertEquals(await performAction(tab, RELOAD_BUTTON), `Reloaded: ${name}.`);
+  });
+
+  await step(t, "the standby can be restarted", async () => {
+    const pidBefore = standby.postmaster();
+
+    const outcome = await performAction(tab, "Restart");
+
+    assertEquals(outcome, `${name} was restarted.`);
+    await cluster.settled();
+    assertNotEquals(standby.postmaster(), pidBefore);
+  });
+
+  await step(t, "the plan for a fourth node says how many failures the quorum would tolerate", async () => {
+    await showView(tab, OVERVIEW);
+
+    const plan = await openPlan(tab, "Add a node");
+
+    assertStringIncludes(plan, "With 4 voting nodes, the quorum tolerates 1 failure");
+    await closeDialog(tab);
+  });
+}
+
+async function testBackups(t: Deno.TestContext, { cluster, tab }: Fixture): Promise<void> {
+  await step(t, "the overview shows the latest time that can be restored", async () => {
+    await untilRestorable(cluster);
+
+    await tab.untilText(".summary", /Restorable to \d+ s ago/);
+  });
+
+  await step(t, "a new backup appears in the list", async () => {
+    await showView(tab, "backups");
+
+    await performAction(tab, "Back up", { name: "by-button" });
+
+    await tab.untilText("table", "by-button");
+  });
+
+  await step(t, "the plan for a restore names the backup that it would start from", async () => {
+    const plan = await openPlan(tab, "Restore");
+
+    assertMatch(plan, /restores backup \S+, and replays[^]*pgraft ctl backup restore --time \d{4}-/);
+    await closeDialog(tab);
+  });
+}
+
+async function testUpgrade(t: Deno.TestContext, { tab }: Fixture): Promise<void> {
   await showView(tab, "upgrade");
-  assertMatch(await openPlan(tab, "Upgrade…", { to: "/nowhere" }), /copy of the schema[^]*--dry-run/);
-  await confirmPlan(tab);
-  await tab.untilText(".view", /failed[^]*\d m?s\s+On .*No postgres.*nowhere/);
+
+  await step(t, "the plan is to try the upgrade on a copy of the schema", async () => {
+    const plan = await openPlan(tab, "Upgrade…", { to: "/nowhere" });
+
+    assertMatch(plan, /copy of the schema[^]*--dry-run/);
+  });
+
+  await step(t, "the view shows why that trial failed", async () => {
+    await confirmPlan(tab);
+
+    await tab.untilText(".view", /failed[^]*\d m?s\s+On .*No postgres.*nowhere/);
+  });
 }
 
-const STEPS: readonly (readonly [string, (fixture: Fixture) => Promise<void>])[] = [
-  ["rejects an invalid or revoked token, and disables all actions for a read-only token", signsIn],
-  ["performs a switchover after a dry run, and replays its steps", switchesOver],
-  ["lets the user pause failover with only the keyboard", worksByKeyboard],
-  ["validates a parameter change, lists it in the audit log, and rolls it back", changesSettings],
-  ["puts a standby into maintenance, reloads it and restarts it", actsOnNode],
-  ["creates a backup, and shows the plan for a restore", backsUp],
-  ["shows why the dry run of an upgrade failed", rehearsesUpgrade],
-  ["shows blocking sessions with their markup escaped, and passes the accessibility checks", showsBlockers],
-  ["does not offer to cancel a commit that waits for synchronous standbys", hidesCancelForWaitingCommit],
-];
+/** Creates a role, a database and a parameter that carry the payload, and returns the login of that role. */
+async function plantPayload(cluster: PgCluster, primary: PgNode): Promise<Parameters<typeof connectPostgres>[0]> {
+  const name = quoteIdentifier(XSS_PAYLOAD);
+  await primary.query(`create role ${name} login superuser password '${TEST_PASSWORD}'`);
+  await primary.query(`create database ${name}`);
+  await runCtl(cluster, `config set 'app.note=${XSS_PAYLOAD}' --comment '${XSS_PAYLOAD}'`);
+  return { address: { host: "127.0.0.1", port: primary.port }, user: XSS_PAYLOAD, database: XSS_PAYLOAD };
+}
 
-Deno.test({
-  ...needing("the web UI", "chromium"),
-  async fn(t): Promise<void> {
-    await using target = await createTestRepository();
-    await using browser = await startBrowser();
-    await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...target.flags } }, async (cluster) => {
-      const tab = await openWebUi(browser, cluster.node(1));
-      const fixture = { cluster, browser, tab };
+/** One session holds a lock that another waits for, and every text that a user controls is the XSS payload. */
+async function testBlockedSessions(t: Deno.TestContext, { cluster, tab }: Fixture): Promise<void> {
+  const { primary } = await cluster.settled();
+  const login = await plantPayload(cluster, primary);
+  using blocking = await connectPostgres(login);
+  using blocked = await connectPostgres(login);
+  const payload = quoteLiteral(XSS_PAYLOAD);
+  await blocking.query(`set application_name = ${payload}; create table orders ()`);
+  // The failing cast puts the payload into PostgreSQL's log.
+  await blocking.query(`select ${payload}::int`).catch(() => {});
+  await blocking.query(`begin; lock orders; select ${payload}`);
+  const blockedOutcome = blocked.query("table orders", LONG_WAIT_MS).then(() => "done", (error) => error.code);
 
-      await t.step("loads without console errors, and removes the token from the URL", async () => {
-        assertEquals([await tab.run("location.hash"), tab.complaints], ["", []]);
-      });
+  await step(t, "the overview reports the lock", async () => {
+    await tab.untilText("[data-code=locks]", `in database ${XSS_PAYLOAD}. Session`);
+  });
 
-      for (const [name, run] of STEPS) {
-        await showView(tab, "");
-        assert(await t.step(name, () => run(fixture)), "The later steps were not tried");
+  await step(t, "each view shows the payload as text", async () => {
+    for (const view of ["settings", "history", `node/${primary.id}/postgresql`, "activity"]) {
+      await showView(tab, view);
+      await tab.untilText("main", XSS_PAYLOAD);
+    }
+  });
+
+  await step(t, "the activity view shows who blocks whom", async () => {
+    const blockingRow = await tab.untilText(BLOCKING_SESSION, "blocking others");
+
+    const payloadCount = blockingRow.split(XSS_PAYLOAD).length - 1;
+    assertEquals(payloadCount, 4, "user, database, application and statement");
+    await tab.untilText(BLOCKED_SESSION, /blocked by \d+[^]*table orders/);
+  });
+
+  for (const screen of [PHONE, LAPTOP]) {
+    await step(t, `every view is accessible without sideways scrolling at ${screen.width} px`, async () => {
+      await tab.setScreen(screen);
+
+      for (const view of ALL_VIEWS) {
+        await showView(tab, view);
+        assertEquals(await accessibilityFaults(tab), [], `#/${view}`);
+        assert(await tab.run("document.documentElement.scrollWidth <= innerWidth"), `#/${view}`);
       }
-
-      await t.step("raises no script error, and sends requests only to the cluster's nodes", () => {
-        assertEquals([scriptErrors(tab), externalRequests(cluster, tab)], [[], []]);
-      });
-
-      await tab.goTo("about:blank");
-      await t.step(
-        "reconnects when its node is killed, and marks the view as stale without a quorum",
-        () => survivesNodeFailures(fixture),
-      );
     });
-  },
+  }
+
+  await step(t, "the blocked statement can be canceled", async () => {
+    await showView(tab, "activity");
+
+    await tab.click(`${BLOCKED_SESSION} button`, "Cancel");
+    await confirmPlan(tab);
+
+    assertEquals(await blockedOutcome, QUERY_CANCELED);
+  });
+
+  await step(t, "terminating the blocking session releases its lock", async () => {
+    await tab.click(`${BLOCKING_SESSION} button`, "Terminate");
+    await tab.untilText("dialog", `The session belongs to ${XSS_PAYLOAD}`);
+    await confirmPlan(tab);
+
+    // This would time out if the lock were still held.
+    await blocked.query("table orders");
+  });
+
+  await step(t, "the payload has created no element", async () => {
+    // The web UI has one script and one image of its own.
+    assertEquals(await tab.run("document.scripts.length"), 1);
+    assertEquals(await tab.run("document.images.length"), 1);
+  });
+}
+
+async function testWaitingCommit(t: Deno.TestContext, { cluster, tab }: Fixture): Promise<void> {
+  await step(t, "a commit that waits for standbys can be terminated, but not canceled", async () => {
+    const { primary } = await cluster.settled();
+    const receiverPids = await Promise.all((await cluster.standbys()).map(walReceiverPid));
+    await showView(tab, "activity");
+    await runCtl(cluster, "failover pause");
+
+    // With all WAL receivers stopped, no standby can acknowledge the commit.
+    for (const pid of receiverPids) sendSignal(pid, "SIGSTOP");
+    const commit = primary.query(`insert into ${LEDGER_TABLE} values (1, 1)`, LONG_WAIT_MS).catch(() => {});
+
+    try {
+      const row = await tab.untilText(".session", "waiting for standbys");
+      assertMatch(row, /cannot be canceled[^]*Terminate…/);
+      assertNotMatch(row, /Cancel…/);
+    } finally {
+      for (const pid of receiverPids) sendSignal(pid, "SIGCONT");
+      await commit;
+      await runCtl(cluster, "failover resume");
+    }
+  });
+}
+
+/** Kills the nodes one by one, beginning with the primary, which serves this group's own tab. */
+async function testNodeFailures(t: Deno.TestContext, { cluster, browser }: Fixture): Promise<void> {
+  const { primary: oldPrimary, epoch } = await cluster.settled();
+  const tab = await openWebUi(browser, oldPrimary);
+
+  await step(t, "a new tab shows the chart of commit times", async () => {
+    // The current value, three times of day on the axis, and the peak.
+    await tab.untilText("[data-chart=commit_ms]", /\d m?s\s+(\d\d:\d\d\s+){3}peak/);
+  });
+
+  // This dialog stays open during the failover.
+  await openPlan(tab, RELOAD_BUTTON);
+  await countPrimariesFromNowOn(tab);
+  await oldPrimary.kill();
+  const { primary: newPrimary } = await cluster.untilWritable(epoch);
+
+  await step(t, "the tab reconnects to another node when its own is killed", async () => {
+    await tab.untilText(".node.primary", `node${newPrimary.id}`);
+    await tab.untilText("[data-code=node_unreachable]", `pgraft on node${oldPrimary.id} is unreachable`);
+  });
+
+  await step(t, "a plan from before the failover cannot be confirmed", async () => {
+    await tab.untilText("dialog", "The primary has changed");
+
+    assertEquals(await tab.textOf(ENABLED_CONFIRM_BUTTON), "");
+    await closeDialog(tab);
+  });
+
+  await step(t, "the overview reports the failover", async () => {
+    await tab.untilText("[data-code=failover]", "No acknowledged commit was lost");
+  });
+  await testAccessibility(t, tab, "the report of a failover");
+
+  await step(t, "the diagram has never shown two primaries at once", async () => {
+    assertEquals(await tab.run("mostPrimaries"), 1);
+  });
+
+  await step(t, "the view is marked as stale without a quorum", async () => {
+    await newPrimary.kill();
+
+    await tab.untilText(".summary", /The cluster state is unknown: 1 of 3 nodes[^]*may be out of date/);
+  });
+  await testAccessibility(t, tab, "the view without a quorum");
+
+  await step(t, "the view shows its age when no node responds", async () => {
+    const lastNode = present(cluster.nodes.find((node) => node !== oldPrimary && node !== newPrimary), "a third node");
+
+    await lastNode.kill();
+
+    await tab.untilText(".summary", /All nodes are unreachable. This data is out of date[^]*\d+ s ago/);
+  });
+  await testAccessibility(t, tab, "the view without any node");
+
+  await step(t, "the view recovers when the nodes are back", async () => {
+    for (const node of cluster.nodes) node.restart();
+
+    await tab.untilText("h1", /^Writable/);
+  });
+
+  await testTabHistory(t, cluster, tab);
+}
+
+/** Checks all that a tab has done since it was opened. */
+async function testTabHistory(t: Deno.TestContext, cluster: PgCluster, tab: BrowserTab): Promise<void> {
+  await t.step("no script has failed", () => {
+    assertEquals(scriptErrors(tab), []);
+  });
+
+  await t.step("requests have gone only to the cluster's nodes", () => {
+    assertEquals(externalRequests(cluster, tab), []);
+  });
+}
+
+const GROUPS = {
+  "tokens": testTokens,
+  "a switchover": testSwitchover,
+  "pausing failover": testPausingFailover,
+  "settings": testSettings,
+  "actions on nodes": testNodeActions,
+  "backups": testBackups,
+  "an upgrade": testUpgrade,
+  "blocked sessions": testBlockedSessions,
+  "synchronous commits": testWaitingCommit,
+};
+
+Deno.test(needing("the web UI", "chromium"), async (t) => {
+  await using repository = await createTestRepository();
+  await using browser = await startBrowser();
+  await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags } }, async (cluster) => {
+    // This opens the URL `/#token=…`.
+    const tab = await openWebUi(browser, cluster.node(1));
+    const fixture = { cluster, browser, tab };
+
+    await t.step("removes the token from the URL", async () => {
+      assertEquals(await tab.run("location.hash"), "");
+    });
+
+    await t.step("loads without console errors", () => {
+      assertEquals(tab.complaints, []);
+    });
+
+    for (const [subject, testGroup] of Object.entries(GROUPS)) {
+      await showView(tab, OVERVIEW);
+      assert(await t.step(subject, (t) => testGroup(t, fixture)), "The later steps were not tried");
+    }
+    await testTabHistory(t, cluster, tab);
+
+    await tab.goTo("about:blank");
+    await t.step("node failures", (t) => testNodeFailures(t, fixture));
+  });
 });

@@ -1,6 +1,9 @@
 /**
- * Injects eight faults into a real cluster, and checks that the web UI reports each with its remedy, without scrolling.
- * It saves a screenshot of every state in `dist/page`. It needs root, for a disk that can be filled.
+ * Injects faults into a three-node cluster, and checks that the web UI reports each without scrolling: in its headline,
+ * and on a card that gives the remedy. It also checks the accessibility of every state, and saves a screenshot of it in
+ * `dist/page`. It needs root, for a disk that can be filled.
+ *
+ * The steps share the cluster and one tab, and run in order. Each fault is repaired before the next is injected.
  *
  * @module
  */
@@ -31,27 +34,33 @@ const HEALTHY_HEADLINE = /^Writable\. Survives the loss of one node\. Restorable
 const SCREENSHOT_DIR = join(REPOSITORY_ROOT, "dist", "page");
 const DAY_MS = 86_400_000;
 const LONG_WAIT_MS = 600_000;
-/** Four fifths of the shortest axis, so that the charts show something. */
-const WARM_SAMPLES = 48;
+/** This many samples fill four fifths of a chart's shortest time axis. */
+const SAMPLES_TO_FILL_CHARTS = 48;
+/** A 4K display, as on the wall of an operations room. */
+const WALL_DISPLAY = { width: 3840, height: 2160, scheme: "dark" } as const;
+/** The route of the web UI's first view. */
+const OVERVIEW = "";
 
 interface Fixture {
   readonly cluster: PgCluster;
   readonly tab: BrowserTab;
-  readonly target: TestRepository;
+  readonly repository: TestRepository;
   readonly authority: Authority;
-  readonly certificate: CertificateFiles;
+  readonly node3Certificate: CertificateFiles;
 }
 
 interface Fault {
   readonly name: string;
   /** Causes the fault, and defers its repair to `cleanup`. */
   readonly inject: (fixture: Fixture, cleanup: AsyncDisposableStack) => Promise<void>;
+  /** Further steps, which run while the fault lasts. */
+  readonly whileReported?: (t: Deno.TestContext, fixture: Fixture) => Promise<unknown>;
   readonly headline: RegExp;
-  /** The text of the finding's card: when the fault began, and its remedy. */
+  /** The text of the first card: when the fault began, and its remedy. */
   readonly card: RegExp;
 }
 
-/** Saves a screenshot, and asserts that the view passes the accessibility checks. */
+/** Saves a screenshot of the visible screen or the whole page, and asserts that it passes the accessibility checks. */
 async function screenshotAndAudit(tab: BrowserTab, name: string, part: "screen" | "page" = "page"): Promise<void> {
   await Deno.writeFile(join(SCREENSHOT_DIR, `${name}.png`), await tab.picture(part));
   assertEquals(await accessibilityFaults(tab), [], name);
@@ -68,7 +77,7 @@ const FAULTS: readonly Fault[] = [{
   card: /since [^]* s behind[^]*paused replay[^]*pgraft ctl database session list node\d/,
 }, {
   name: "a blocked table",
-  async inject({ cluster, tab }, cleanup): Promise<void> {
+  async inject({ cluster }, cleanup): Promise<void> {
     const { primary } = await cluster.settled();
     await primary.query("create table orders (id int, paid bool)");
     const holder = await primary.connect();
@@ -77,13 +86,16 @@ const FAULTS: readonly Fault[] = [{
       primary.query(sql, LONG_WAIT_MS)
     );
     cleanup.defer(async () => {
-      await showView(tab, "activity");
-      await screenshotAndAudit(tab, "activity");
-      await showView(tab, "");
       holder[Symbol.dispose]();
       await Promise.all(blockedQueries);
     });
   },
+  whileReported: (t, { tab }) =>
+    t.step("the activity view with the blocked sessions is accessible", async () => {
+      await showView(tab, "activity");
+      await screenshotAndAudit(tab, "activity");
+      await showView(tab, OVERVIEW);
+    }),
   headline: /^Writable, but statements on node\d are blocked by a lock\.$/,
   card: /since [^]*2 sessions are waiting[^]*idle in transaction[^]*pgraft ctl database session terminate node\d \d+/,
 }, {
@@ -91,6 +103,7 @@ const FAULTS: readonly Fault[] = [{
   async inject({ cluster }, cleanup): Promise<void> {
     const { primary } = await cluster.settled();
     await primary.query("select pg_create_physical_replication_slot('reporting', true)");
+    // This writes tens of megabytes of WAL.
     await primary.query("create table filler as select generate_series(1, 500000)", LONG_WAIT_MS);
     cleanup.defer(async () => void await primary.query("select pg_drop_replication_slot('reporting')"));
   },
@@ -98,19 +111,20 @@ const FAULTS: readonly Fault[] = [{
   card: /Slot reporting is inactive and retains \d\d+ MB[^]*pg_drop_replication_slot/,
 }, {
   name: "an expiring certificate",
-  async inject({ authority, certificate }, cleanup): Promise<void> {
-    const renew = async (name: string, days: number): Promise<void> =>
-      await replaceFiles(await authority.issue(name, { lifeMs: days * DAY_MS }), certificate);
-    await renew("short", 3);
-    cleanup.defer(() => renew("renewed", 90));
+  async inject({ authority, node3Certificate }, cleanup): Promise<void> {
+    await replaceFiles(await authority.issue("short", { lifeMs: 3 * DAY_MS }), node3Certificate);
+    cleanup.defer(async () => {
+      await replaceFiles(await authority.issue("renewed", { lifeMs: 90 * DAY_MS }), node3Certificate);
+    });
   },
+  // Slightly less than three days remain, which is rounded down.
   headline: /^Writable, but a certificate of node3 expires in 2 days\.$/,
   card: /expires at \d{4}-[^]*cp NEW_CERTIFICATE/,
 }, {
   name: "failing WAL archiving",
-  async inject({ target }, cleanup): Promise<void> {
-    await target.setBlocked(true);
-    cleanup.defer(() => target.setBlocked(false));
+  async inject({ repository }, cleanup): Promise<void> {
+    await repository.setBlocked(true);
+    cleanup.defer(() => repository.setBlocked(false));
   },
   headline: /^Writable, but WAL archiving is failing\.$/,
   card: /since [^]*WAL archiving is failing\. .+[^]*pgraft ctl backup list/,
@@ -134,93 +148,157 @@ const FAULTS: readonly Fault[] = [{
   headline:
     /^The cluster state is unknown: 1 of 3 nodes are reachable and a quorum requires 2; node\d, node\d are unreachable\.$/,
   card: /since [^]*Start node\d, node\d[^]*Run on each unreachable node[^]*pgraft serve/,
-}, {
-  name: "a completed failover",
-  async inject({ cluster, tab }): Promise<void> {
-    const { primary, epoch } = await cluster.settled();
-    await primary.kill();
-    await cluster.untilWritable(epoch);
+}];
 
+async function untilHealthy({ cluster, tab }: Fixture): Promise<void> {
+  await cluster.settled();
+  await tab.untilText("h1", HEALTHY_HEADLINE);
+}
+
+async function untilChartsAreFilled(cluster: PgCluster): Promise<void> {
+  await until(async () => {
+    const response = await cluster.node(1).agent.client.fetch("/v1/charts");
+    const { samples } = await response.json();
+    return samples.length >= SAMPLES_TO_FILL_CHARTS || null;
+  }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
+}
+
+/** Connects a reader and three writers to the routers of nodes 1 and 2, so that the diagram and charts show traffic. */
+async function startClients(cluster: PgCluster): Promise<AsyncDisposable> {
+  await using clients = new AsyncDisposableStack();
+  for (const { router } of [cluster.node(1), cluster.node(2)]) {
+    clients.use(await connectPostgres({ address: { host: "127.0.0.1", port: router.readOnly }, user: "postgres" }));
+    clients.use(startLedger({ hosts: [{ host: "127.0.0.1", port: router.readWrite }], writers: 3, everyMs: 40 }));
+  }
+  return clients.move();
+}
+
+/** Gives node 3 a disk of its own, which a fault can fill. */
+async function mountSmallDiskForNode3(root: string): Promise<void> {
+  const disk = join(root, "node3", "data");
+  await Deno.mkdir(disk, { recursive: true });
+  await runTool(["mount", "-t", "tmpfs", "-o", "size=3g,mode=700,uid=postgres", "pgraft", disk]);
+}
+
+/** Adds the steps that check how the overview reports an event. */
+async function testReport(t: Deno.TestContext, tab: BrowserTab, expected: Omit<Fault, "inject">): Promise<void> {
+  await t.step("the first card describes it", async () => {
+    await tab.untilText(".finding:first-child", expected.card);
+  });
+
+  await t.step("the headline gives the cluster's state", async () => {
+    await tab.untilText("h1", expected.headline);
+  });
+
+  await t.step("the card is visible without scrolling", async () => {
+    const bottom = await tab.run<number>("document.querySelector('.finding').getBoundingClientRect().bottom + scrollY");
+
+    assert(bottom <= LAPTOP.height, `The card ends at ${bottom} px`);
+  });
+
+  await t.step("the overview is accessible", async () => {
+    await screenshotAndAudit(tab, expected.name.replaceAll(" ", "-"), "screen");
+  });
+}
+
+async function testFault(t: Deno.TestContext, fixture: Fixture, fault: Fault): Promise<void> {
+  await untilHealthy(fixture);
+  await using cleanup = new AsyncDisposableStack();
+
+  await fault.inject(fixture, cleanup);
+
+  await testReport(t, fixture.tab, fault);
+  await fault.whileReported?.(t, fixture);
+}
+
+async function testHealthyCluster(t: Deno.TestContext, { cluster, tab }: Fixture): Promise<void> {
+  await untilRestorable(cluster);
+  // This gives the history and the settings something to show.
+  await runCtl(cluster, "config set work_mem=16MB --comment 'Reports sort on disk'");
+  await untilChartsAreFilled(cluster);
+
+  await t.step("the headline reports no fault", async () => {
+    await tab.untilText("h1", HEALTHY_HEADLINE);
+  });
+
+  await t.step("a chart shows the clients' writes", async () => {
+    assertMatch(await tab.textOf("[data-chart=writes_per_second]"), /peak [1-9]/);
+  });
+
+  await t.step("the overview is accessible", () => screenshotAndAudit(tab, "healthy", "screen"));
+
+  await t.step("the dialog for a switchover is accessible", async () => {
+    await planAction(tab, WEB_UI.switchoverButton);
+    await screenshotAndAudit(tab, "switchover", "screen");
+    await closeDialog(tab);
+  });
+
+  await t.step("the overview is accessible on a wall display", async () => {
+    await tab.run("document.activeElement.blur()");
+    await tab.setScreen(WALL_DISPLAY);
+    await screenshotAndAudit(tab, "wall", "screen");
+    await tab.setScreen(LAPTOP);
+  });
+}
+
+async function testFailover(t: Deno.TestContext, fixture: Fixture): Promise<void> {
+  const { cluster, tab } = fixture;
+  await untilHealthy(fixture);
+  const { primary: oldPrimary, epoch } = await cluster.settled();
+
+  await oldPrimary.kill();
+  await cluster.untilWritable(epoch);
+
+  await t.step("the overview shows the clients, the unreachable node and the failover", async () => {
     await tab.untilText(".view", /[1-9] clients?[^]*lag[^]*is unreachable[^]*there was a failover/);
+  });
+
+  await t.step("that overview is accessible on a laptop and a phone", async () => {
     await screenshotAndAudit(tab, "failover", "screen");
     await tab.setScreen(PHONE);
     await screenshotAndAudit(tab, "phone");
     await tab.setScreen(LAPTOP);
+  });
 
-    primary.restart();
-    await cluster.settled();
-  },
-  headline: HEALTHY_HEADLINE,
-  card: /failover from node\d to node\d\s+At \d\d:[^]*No acknowledged commit was lost[^]*Show details/,
-}];
-
-async function assertFaultIsReported(fixture: Fixture, { name, inject, headline, card }: Fault): Promise<void> {
-  const { tab, cluster } = fixture;
+  // The failover is still reported when the cluster is healthy again.
+  oldPrimary.restart();
   await cluster.settled();
-  await tab.untilText("h1", HEALTHY_HEADLINE);
+  await testReport(t, tab, {
+    name: "a completed failover",
+    headline: HEALTHY_HEADLINE,
+    card: /failover from node\d to node\d\s+At \d\d:[^]*No acknowledged commit was lost[^]*Show details/,
+  });
 
-  await using cleanup = new AsyncDisposableStack();
-  await inject(fixture, cleanup);
-
-  await tab.untilText(".finding:first-child", card);
-  await tab.untilText("h1", headline);
-  const bottom = await tab.run<number>("document.querySelector('.finding').getBoundingClientRect().bottom + scrollY");
-  assert(bottom <= LAPTOP.height, "the finding is visible without scrolling");
-  await screenshotAndAudit(tab, name.replaceAll(" ", "-"), "screen");
-}
-
-async function captureHealthyCluster({ cluster, tab }: Fixture): Promise<void> {
-  await untilRestorable(cluster);
-  await runCtl(cluster, "config set work_mem=16MB --comment 'Reports sort on disk'");
-  await until(async () => {
-    const response = await cluster.node(1).agent.client.fetch("/v1/charts");
-    return (await response.json()).samples.length >= WARM_SAMPLES || null;
-  }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
-
-  await tab.untilText("h1", HEALTHY_HEADLINE);
-  assertMatch(await tab.textOf("[data-chart=writes_per_second]"), /peak [1-9]/);
-  await screenshotAndAudit(tab, "healthy", "screen");
-
-  await planAction(tab, WEB_UI.switchoverButton);
-  await screenshotAndAudit(tab, "switchover", "screen");
-  await closeDialog(tab);
-
-  // A 4K display, as on the wall of an operations room.
-  await tab.run("document.activeElement.blur()");
-  await tab.setScreen({ width: 3840, height: 2160, scheme: "dark" });
-  await screenshotAndAudit(tab, "wall", "screen");
-  await tab.setScreen(LAPTOP);
-}
-
-async function captureOtherViews({ tab }: Fixture): Promise<void> {
-  await tab.setScreen({ ...LAPTOP, scheme: "dark" });
-  await tab.click(".finding a", "Show details");
-  await tab.click(".steps button", "Verify");
-  await screenshotAndAudit(tab, "replay", "screen");
-  await tab.setScreen(LAPTOP);
-  for (const route of ["history", "settings", "backups", "node/1"]) {
-    await showView(tab, route);
-    await screenshotAndAudit(tab, route.replace("/1", ""));
-  }
+  await t.step("the replay of the failover is accessible in dark mode", async () => {
+    await tab.setScreen({ ...LAPTOP, scheme: "dark" });
+    await tab.click(".finding a", "Show details");
+    await tab.click(".steps button", "Verify");
+    await screenshotAndAudit(tab, "replay", "screen");
+    await tab.setScreen(LAPTOP);
+  });
 }
 
 async function runAllSteps(t: Deno.TestContext, fixture: Fixture): Promise<void> {
   const { cluster, tab } = fixture;
+  await using _clients = await startClients(cluster);
 
-  // Clients give the diagram and the charts something to show.
-  await using clients = new AsyncDisposableStack();
-  for (const { router } of cluster.nodes.slice(0, 2)) {
-    clients.use(await connectPostgres({ address: { host: "127.0.0.1", port: router.readOnly }, user: "postgres" }));
-    const ledger = startLedger({ hosts: [{ host: "127.0.0.1", port: router.readWrite }], writers: 3, everyMs: 40 });
-    clients.use(ledger);
-  }
-
-  await t.step("a healthy cluster", () => captureHealthyCluster(fixture));
+  await t.step("a healthy cluster", (t) => testHealthyCluster(t, fixture));
   for (const fault of FAULTS) {
-    await t.step(fault.name, () => assertFaultIsReported(fixture, fault));
+    await t.step(fault.name, (t) => testFault(t, fixture, fault));
   }
-  await t.step("the other views", () => captureOtherViews(fixture));
-  assertEquals(scriptErrors(tab), []);
+  await t.step("a failover", (t) => testFailover(t, fixture));
+
+  await t.step("the other views are accessible", async () => {
+    const routeByScreenshot = { history: "history", settings: "settings", backups: "backups", node: "node/1" };
+    for (const [screenshot, route] of Object.entries(routeByScreenshot)) {
+      await showView(tab, route);
+      await screenshotAndAudit(tab, screenshot);
+    }
+  });
+
+  await t.step("no script has failed", () => {
+    assertEquals(scriptErrors(tab), []);
+  });
 }
 
 Deno.test({
@@ -228,31 +306,26 @@ Deno.test({
   ignore: !hasProgram("chromium") || Deno.uid() !== 0,
   async fn(t): Promise<void> {
     await Deno.mkdir(SCREENSHOT_DIR, { recursive: true });
-    await using target = await createTestRepository();
+    await using repository = await createTestRepository();
     await using browser = await startBrowser();
 
-    // Node 3 gets its own certificate, which one fault replaces, and a tmpfs, which another fault fills.
-    const authority = await makeAuthority(target.root, "authority", 365);
-    const [common, certificate] = [
-      await authority.issue("common", { lifeMs: 90 * DAY_MS }),
-      await authority.issue("node3", { lifeMs: 90 * DAY_MS }),
-    ];
+    // Node 3 gets its own certificate, which one fault replaces.
+    const authorityDays = 365;
+    const authority = await makeAuthority(repository.root, "authority", authorityDays);
+    const commonCertificate = await authority.issue("common", { lifeMs: 90 * DAY_MS });
+    const node3Certificate = await authority.issue("node3", { lifeMs: 90 * DAY_MS });
 
     await withPgCluster({
-      flags: target.flags,
+      flags: repository.flags,
       // The others learn the name when they join.
       flagsOf: (id) => id === 1 ? { "cluster-name": "shop" } : {},
-      certificateOf: (id) => ({ ...id === 3 ? certificate : common, ca: authority.ca }),
+      certificateOf: (id) => ({ ...id === 3 ? node3Certificate : commonCertificate, ca: authority.ca }),
       parameters: { max_wal_size: "128MB" },
-      async prepare(root): Promise<void> {
-        const disk = join(root, "node3", "data");
-        await Deno.mkdir(disk, { recursive: true });
-        await runTool(["mount", "-t", "tmpfs", "-o", "size=3g,mode=700,uid=postgres", "pgraft", disk]);
-      },
+      prepare: mountSmallDiskForNode3,
     }, async (cluster) => {
       try {
         const tab = await openWebUi(browser, cluster.node(1));
-        await runAllSteps(t, { cluster, tab, target, authority, certificate });
+        await runAllSteps(t, { cluster, tab, repository, authority, node3Certificate });
       } finally {
         await runTool(["umount", "--lazy", cluster.node(3).agent.directory]);
       }
