@@ -1,29 +1,60 @@
 /**
- * Checks that the router's work on a client's SQL is linear in its length. `assertLinear()` takes an input as `[prefix,
- * repeated part, suffix]` and a size, and compares the steps for a short and a long text.
+ * Checks that the router's work on a client's text is linear in its length, so that no client can stall it.
+ *
+ * An input is `[prefix, repeated part, suffix]`. `assertLinear()` repeats the middle part up to a given length and to
+ * four times that, and compares the steps that the two texts take. `FRAGMENTS` are the SQL keywords that the router
+ * looks for, and the punctuation and whitespace between them.
  *
  * @module
  */
 import { assertLinear, FRAGMENTS, inputs, send, testReaders } from "./linear_time.ts";
 
-// Registers one test for each parser, with this many generated inputs.
-testReaders(10_000);
+/** The length of the shorter text, in characters. */
+const SHORT_LENGTH = 150;
+/** The type of PostgreSQL's simple Query message. */
+const QUERY = "Q";
 
-/** A regular expression backtracks only on its keyword followed by a long run, which random inputs rarely produce. */
-Deno.test("scanning a query takes linear time for every fragment followed by a run of any two", () => {
-  const read = (text: string): void => send("Q", `${text} /* set */\0`);
-  for (const first of new Set(FRAGMENTS)) {
-    for (const second of new Set(FRAGMENTS)) {
-      assertLinear(read, ["", first + second, ""], 150);
-      for (const start of ["", "execute set_config pg_cancel_backend("]) {
-        assertLinear(read, [start + first, second, ""], 150);
-      }
-    }
+const DISTINCT_FRAGMENTS = [...new Set(FRAGMENTS)];
+const FRAGMENT_PAIRS = DISTINCT_FRAGMENTS.flatMap((first) => DISTINCT_FRAGMENTS.map((second) => ({ first, second })));
+
+/** The router scans only statements that contain one of its keywords, so this appends one in a comment. */
+function scanQuery(sql: string): void {
+  send(QUERY, `${sql} /* set */\0`);
+}
+
+// This registers a test for each parser of client input: queries, startup packets, TLS hellos, SCRAM messages and so
+// on.
+const RANDOM_INPUTS_PER_PARSER = 10_000;
+testReaders(RANDOM_INPUTS_PER_PARSER);
+
+// A regular expression backtracks only on its keyword followed by a long run. Random inputs rarely produce that, so the
+// next three tests try every pair of fragments.
+Deno.test("scanning a query takes linear time for a run of any two fragments", () => {
+  for (const { first, second } of FRAGMENT_PAIRS) {
+    assertLinear(scanQuery, ["", first + second, ""], SHORT_LENGTH);
   }
 });
 
-Deno.test("scanning a statement that arrives in pieces takes linear time", () => {
-  for (const input of inputs(30)) {
-    assertLinear((text) => send("Q", `${text}\0`, { pieceBytes: 16_384 }), input, 100_000);
+Deno.test("scanning a query takes linear time for any fragment followed by a run of another", () => {
+  for (const { first, second } of FRAGMENT_PAIRS) {
+    assertLinear(scanQuery, [first, second, ""], SHORT_LENGTH);
+  }
+});
+
+Deno.test("scanning a query takes linear time for such a run after keywords that start further scans", () => {
+  const keywords = "execute set_config pg_cancel_backend(";
+
+  for (const { first, second } of FRAGMENT_PAIRS) {
+    assertLinear(scanQuery, [keywords + first, second, ""], SHORT_LENGTH);
+  }
+});
+
+Deno.test("scanning a query that arrives in pieces takes linear time", () => {
+  const scanInPieces = (sql: string): void => send(QUERY, `${sql}\0`, { pieceBytes: 16_384 });
+  const lengthOfSeveralPieces = 100_000;
+  const randomInputCount = 30;
+
+  for (const input of inputs(randomInputCount)) {
+    assertLinear(scanInPieces, input, lengthOfSeveralPieces);
   }
 });

@@ -1,53 +1,88 @@
-import { assert, assertEquals } from "@std/assert";
+/**
+ * Tests that floods of idle connections cannot use up a process's file descriptors permanently. A "standalone router"
+ * is the connection router when it runs as its own process, outside a node.
+ *
+ * @module
+ */
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { listNames } from "../../../base/mod.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 
-const FILE_LIMIT = 1024;
-const CONNECTIONS = 1500;
+const NODE_FILE_LIMIT = 1024;
+const ROUTER_FILE_LIMIT = 128;
 
-Deno.test("a flood of connections to all ports does not exhaust a node's file descriptors", () =>
-  withPgCluster(
-    { size: 1, command: ["prlimit", `--nofile=${FILE_LIMIT}`, Deno.execPath(), ...RUN_PGRAFT] },
-    async (cluster) => {
-      const { primary: { agent, router }, epoch } = await cluster.settled();
-
-      using stack = new DisposableStack();
-      const ports = [agent.api, agent.raft].map((address) => Number(address.split(":")[1]));
-      for (const port of [...ports, router.readWrite, router.readOnly]) {
-        for (let count = 0; count < CONNECTIONS; count++) {
-          stack.use(await Deno.connect({ hostname: "127.0.0.1", port }));
-        }
-      }
-
-      // A configuration change needs new files and connections.
-      await runCtl(cluster, "config set work_mem=7MB");
-
-      // The limit was in effect, the node still runs, and there was no failover.
-      const limits = await Deno.readTextFile(`/proc/${agent.process().pid}/limits`);
-      assert(new RegExp(`open files +${FILE_LIMIT} `).test(limits), limits);
-      assertEquals([agent.process().status(), (await cluster.settled()).epoch], [null, epoch]);
-    },
-  ));
-
-Deno.test("a standalone router recovers after a flood on its health port has exhausted its file descriptors", () =>
-  withPgCluster({ size: 1, areServices: true }, async (cluster) => {
-    await using router = await startStandaloneRouter(cluster, "flooded");
-    const limit = await new Deno.Command("prlimit", { args: [`--pid=${router.pid}`, "--nofile=128"] }).output();
-    assert(limit.success);
-
-    // The connections close at the end of this block.
-    {
-      using stack = new DisposableStack();
-      for (let count = 0; count < 400; count++) {
-        stack.use(await Deno.connect({ hostname: "127.0.0.1", port: router.health }));
-      }
-      await until(async () => (await listNames(`/proc/${router.pid}/fd`)).length >= 128 || null, {
-        what: "the router has no file descriptor left",
-      });
+/** Opens `count` connections to each port, and keeps them open until disposal. */
+async function flood(ports: readonly number[], { count }: { count: number }): Promise<Disposable> {
+  using connections = new DisposableStack();
+  for (const port of ports) {
+    for (let opened = 0; opened < count; opened++) {
+      connections.use(await Deno.connect({ hostname: "127.0.0.1", port }));
     }
+  }
+  return connections.move();
+}
+
+function portOf(address: string): number {
+  const [_host, port] = address.split(":");
+  return Number(port);
+}
+
+async function limitOpenFiles(pid: number, limit: number): Promise<void> {
+  const { success } = await new Deno.Command("prlimit", { args: [`--pid=${pid}`, `--nofile=${limit}`] }).output();
+  assert(success);
+}
+
+/** Floods a port until the process has no file descriptor left, and then closes the connections. */
+async function exhaustRouterFiles(pid: number, port: number): Promise<void> {
+  using _flood = await flood([port], { count: 400 });
+  await until(async () => {
+    const openFiles = await listNames(`/proc/${pid}/fd`);
+    return openFiles.length >= ROUTER_FILE_LIMIT || null;
+  }, { what: "the router has no file descriptor left" });
+}
+
+Deno.test("a node whose every port has more connections than the node may open files", async (t) => {
+  const command = ["prlimit", `--nofile=${NODE_FILE_LIMIT}`, Deno.execPath(), ...RUN_PGRAFT];
+  await withPgCluster({ size: 1, command }, async (cluster) => {
+    const { primary: { agent, router }, epoch } = await cluster.settled();
+    const ports = [portOf(agent.api), portOf(agent.raft), router.readWrite, router.readOnly];
+    using _flood = await flood(ports, { count: 1500 });
+
+    await t.step("accepts a configuration change, which needs new files and connections", async () => {
+      await runCtl(cluster, "config set work_mem=7MB");
+    });
+
+    await t.step("has not raised its limit", async () => {
+      const limits = await Deno.readTextFile(`/proc/${agent.process().pid}/limits`);
+
+      assertMatch(limits, new RegExp(`open files +${NODE_FILE_LIMIT} `));
+    });
+
+    await t.step("keeps running", () => {
+      const exitStatus = agent.process().status();
+
+      assertEquals(exitStatus, null);
+    });
+
+    await t.step("has no failover, which would begin a new epoch", async () => {
+      const settled = await cluster.settled();
+
+      assertEquals(settled.epoch, epoch);
+    });
+  });
+});
+
+Deno.test("a standalone router recovers after a flood on its health port has used up its files", async () => {
+  // `areServices` gives each node its own session, as systemd does.
+  await withPgCluster({ size: 1, areServices: true }, async (cluster) => {
+    await using router = await startStandaloneRouter(cluster, "flooded");
+    await limitOpenFiles(router.pid, ROUTER_FILE_LIMIT);
+
+    await exhaustRouterFiles(router.pid, router.health);
 
     await until(async () => await router.isReady() || null, { what: "the router answers again" });
-  }));
+  });
+});

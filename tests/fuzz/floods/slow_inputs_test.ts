@@ -1,20 +1,30 @@
+/**
+ * Replays inputs for which the fuzzer once measured too much CPU time. A "target" is a component that the fuzzer runs
+ * in this process, and a seed always generates the same input for it.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { runInputs } from "../run.ts";
 import { TARGETS } from "../targets.ts";
 
-/** Inputs that once took too much CPU time. The fuzzer regenerates each from its seed. */
-const SLOW_INPUTS = [
-  { name: "router", seed: 859894208, description: "12,000 tiny notices" },
-  { name: "peers", seed: 859793389, description: "a header with 7,000 spaces inside" },
-];
-
-for (const { name, seed, description } of SLOW_INPUTS) {
-  Deno.test(`the fuzz target ${name} is not slowed down by ${description}`, async () => {
-    await using target = await present(TARGETS.get(name), "a target")();
-
-    const { failure } = await runInputs({ target, seed, inputs: 1, untilMs: Infinity, onBatch: () => {} });
-
-    assertEquals(failure?.why, undefined);
-  });
+/** Sends one input to a target, and returns the fuzzer's complaint, such as excessive CPU time, if it has one. */
+async function replayInput(targetName: string, { seed }: { seed: number }): Promise<string | undefined> {
+  const openTarget = present(TARGETS.get(targetName), "a target");
+  await using target = await openTarget();
+  const { failure } = await runInputs({ target, seed, inputs: 1, untilMs: Infinity, onBatch: () => {} });
+  return failure?.why;
 }
+
+Deno.test("the router is not slowed down by 12,000 tiny notices", async () => {
+  const complaint = await replayInput("router", { seed: 859894208 });
+
+  assertEquals(complaint, undefined);
+});
+
+Deno.test("a node's Raft port is not slowed down by a header with 7,000 spaces inside", async () => {
+  const complaint = await replayInput("peers", { seed: 859793389 });
+
+  assertEquals(complaint, undefined);
+});

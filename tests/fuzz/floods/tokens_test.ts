@@ -1,6 +1,7 @@
 /**
- * A client with a valid token floods the HTTP API and never reads the responses. The node's memory must stay bounded,
- * and other clients must still be served.
+ * A client with a valid token floods the primary's HTTP API, and never reads the responses. The node's memory must stay
+ * bounded, and other clients must still be served. Each flood has its own cluster, whose key-value store holds the key
+ * `small` and the large keys `large0` to `large7`.
  *
  * @module
  */
@@ -12,88 +13,164 @@ import { parseHostPort, pause, present, systemClock } from "../../../base/mod.ts
 import { readUsage } from "../../bench/measure/usage.ts";
 import { print } from "../../kits/base/print.ts";
 import { type ClusterNode, NodeClient, okValue } from "../../kits/nodes/mod.ts";
-import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
 
 const MB = 1024 ** 2;
 const MAX_GROWTH_BYTES = 150 * MB;
-const CONNECTIONS = 1500;
+/** At this growth a flood ends early, before a leak exhausts the machine. */
+const ABORT_GROWTH_BYTES = 3 * MAX_GROWTH_BYTES;
+
 const ROUNDS = 20;
 const ROUND_MS = 250;
-const LARGE_VALUE = "x".repeat(900_000);
+const CONNECTIONS = 1500;
+/** All connections are open after half of the rounds. */
+const NEW_CONNECTIONS_PER_ROUND = CONNECTIONS / (ROUNDS / 2);
+const PIPELINED_REQUESTS = 3;
 
-/** The token's permission, the request that each connection sends, and a value that is written meanwhile. */
-type Flood = readonly [what: string, permission: string, call: string, body?: string, put?: string];
+const LARGE_KEYS = 8;
+const LARGE_VALUE = "x".repeat(900_000);
+/** A log index or revision that the cluster never reaches. */
+const FAR_FUTURE = 1_000_000;
+
+interface Flood {
+  readonly name: string;
+  /** The permission of the client's token. Only `keys` gives access to the key-value store. */
+  readonly permission: "read" | "keys";
+  readonly request: string;
+  readonly body?: string;
+  /** Runs once in each round. */
+  readonly meanwhile?: (node: ClusterNode) => Promise<void>;
+}
 
 const FLOODS: readonly Flood[] = [
-  ["requests that wait", "read", "GET /v1/log/wait?index=1000000&timeout_ms=60000"],
-  ["event streams", "read", "GET /v1/events"],
-  ["lists that are not read", "keys", "GET /v1/kv?prefix=large"],
-  ["watches that are not read", "keys", "GET /v1/watch?prefix=large", "", LARGE_VALUE],
-  ["conflicts that return a large value", "keys", "PUT /v1/kv/large0", '{"value":"","if_revision":1000000}'],
-  ["unread files of the web UI", "keys", "GET /ui/page.js"],
-  ["refused bodies", "read", "PUT /v1/kv/large0", JSON.stringify({ value: LARGE_VALUE })],
-  ["large bodies", "keys", "PUT /v1/kv/large0", JSON.stringify({ value: LARGE_VALUE, if_revision: 1000000 })],
+  { name: "requests that wait", permission: "read", request: `GET /v1/log/wait?index=${FAR_FUTURE}&timeout_ms=60000` },
+  { name: "event streams", permission: "read", request: "GET /v1/events" },
+  { name: "lists of large values", permission: "keys", request: "GET /v1/kv?prefix=large" },
+  {
+    name: "watches of a large value that keeps changing",
+    permission: "keys",
+    request: "GET /v1/watch?prefix=large",
+    meanwhile: (node) => putKey(node, "large0", LARGE_VALUE),
+  },
+  {
+    name: "conflicts that return a large value",
+    permission: "keys",
+    request: "PUT /v1/kv/large0",
+    body: JSON.stringify({ value: "", if_revision: FAR_FUTURE }),
+  },
+  { name: "requests for a file of the web UI", permission: "keys", request: "GET /ui/page.js" },
+  {
+    name: "large bodies that the token may not write",
+    permission: "read",
+    request: "PUT /v1/kv/large0",
+    body: JSON.stringify({ value: LARGE_VALUE }),
+  },
+  {
+    name: "large bodies that conflict",
+    permission: "keys",
+    request: "PUT /v1/kv/large0",
+    body: JSON.stringify({ value: LARGE_VALUE, if_revision: FAR_FUTURE }),
+  },
 ];
 
-async function residentBytes(node: ClusterNode): Promise<number> {
-  return present((await readUsage([node.process().pid]))[0], "the node's usage").residentBytes;
+async function putKey(node: ClusterNode, key: string, value: string): Promise<void> {
+  okValue(await node.client.request("PUT", `/v1/kv/${key}`, { value }));
 }
 
-async function assertSurvives(
-  cluster: PgCluster,
-  [what, permission, call, body = "", put]: Flood,
-  number: number,
-): Promise<void> {
-  const { primary: { agent: primary }, epoch } = await cluster.settled();
-  const createToken = async (name: string): Promise<string> =>
-    (okValue(await primary.client.request("POST", "/v1/tokens", { name, permission })) as { token: string }).token;
-  const [token, bystanderToken] = [await createToken(`hostile${number}`), await createToken(`other${number}`)];
-  const ca = await Deno.readTextFile(join(dirname(primary.configFile), "ca.crt"));
-  using bystander = new NodeClient({ api: primary.api, ca, token: bystanderToken });
-  const { host, port } = present(parseHostPort(primary.api), "the API's address");
-  const request = new TextEncoder().encode(
-    `${call} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer ${token}\r\ncontent-length: ${body.length}\r\n\r\n${body}`,
-  );
+async function fillStore(node: ClusterNode): Promise<void> {
+  await putKey(node, "small", "1");
+  for (let index = 0; index < LARGE_KEYS; index++) await putKey(node, `large${index}`, LARGE_VALUE);
+}
 
-  const before = await residentBytes(primary);
-  const sockets: Socket[] = [];
-  let peak = before;
-  try {
-    for (let round = 0; round < ROUNDS; round++) {
-      // All connections are open after half of the rounds. Each pipelines three requests.
-      for (let left = 2 * CONNECTIONS / ROUNDS; left > 0 && sockets.length < CONNECTIONS; left--) {
-        const socket = connect({ port, host, ca }, () => [1, 2, 3].forEach(() => socket.write(request)));
-        sockets.push(socket.on("error", () => {}));
-      }
-      if (put) okValue(await primary.client.request("PUT", "/v1/kv/large0", { value: put }));
-      await pause(systemClock(), ROUND_MS);
+async function createToken(node: ClusterNode, name: string, permission: string): Promise<string> {
+  const created = okValue(await node.client.request("POST", "/v1/tokens", { name, permission })) as { token: string };
+  return created.token;
+}
 
-      for (const path of ["/primary", "/livez", "/v1/kv/small"]) {
-        assertEquals((await bystander.request("GET", path)).status, 200, path);
-      }
-      peak = Math.max(peak, await residentBytes(primary));
-      // Stop before a leak exhausts the machine.
-      if (peak - before >= 3 * MAX_GROWTH_BYTES) break;
-    }
-  } finally {
-    for (const socket of sockets) socket.destroy();
+async function residentBytes(node: ClusterNode): Promise<number> {
+  const [usage] = await readUsage([node.process().pid]);
+  return present(usage, "the node's usage").residentBytes;
+}
+
+/** Opens connections that pipeline the flood's request, and never read. Disposal closes them. */
+class HostileClient implements Disposable {
+  readonly #sockets: Socket[] = [];
+  readonly #request: Uint8Array;
+
+  constructor(readonly server: { host: string; port: number; ca: string }, token: string, flood: Flood) {
+    const { request, body = "" } = flood;
+    this.#request = new TextEncoder().encode(
+      `${request} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer ${token}\r\ncontent-length: ${body.length}\r\n\r\n${body}`,
+    );
   }
 
-  print(`${what}: ${Math.round((peak - before) / MB)} MB more`);
-  assert(peak - before < MAX_GROWTH_BYTES);
-  assertEquals((await cluster.settled()).epoch, epoch);
+  addConnections(): void {
+    const total = Math.min(this.#sockets.length + NEW_CONNECTIONS_PER_ROUND, CONNECTIONS);
+    while (this.#sockets.length < total) {
+      const socket = connect({ ...this.server }, () => {
+        for (let sent = 0; sent < PIPELINED_REQUESTS; sent++) socket.write(this.#request);
+      });
+      // The node may close a hostile connection.
+      socket.on("error", () => {});
+      this.#sockets.push(socket);
+    }
+  }
+
+  [Symbol.dispose](): void {
+    for (const socket of this.#sockets) socket.destroy();
+  }
 }
 
-for (const [number, flood] of FLOODS.entries()) {
-  const [description] = flood;
-  Deno.test(`a flood of ${description} does not affect other clients`, () =>
-    withPgCluster({ areServices: true }, async (cluster) => {
-      const { primary: { agent: primary } } = await cluster.settled();
-      okValue(await primary.client.request("PUT", "/v1/kv/small", { value: "1" }));
-      for (let key = 0; key < 8; key++) {
-        okValue(await primary.client.request("PUT", `/v1/kv/large${key}`, { value: LARGE_VALUE }));
-      }
+/** Floods a node, while a bystander with a token of the same permission makes ordinary requests in each round. */
+async function runFlood(node: ClusterNode, flood: Flood): Promise<{ growthBytes: number; failedRequests: string[] }> {
+  const hostileToken = await createToken(node, "hostile", flood.permission);
+  const bystanderToken = await createToken(node, "bystander", flood.permission);
+  const ca = await Deno.readTextFile(join(dirname(node.configFile), "ca.crt"));
+  const { host, port } = present(parseHostPort(node.api), "the API's address");
+  using bystander = new NodeClient({ api: node.api, ca, token: bystanderToken });
+  using hostile = new HostileClient({ host, port, ca }, hostileToken, flood);
 
-      await assertSurvives(cluster, flood, number);
-    }));
+  const bytesBefore = await residentBytes(node);
+  const failedRequests: string[] = [];
+  let growthBytes = 0;
+  for (let round = 0; round < ROUNDS && growthBytes < ABORT_GROWTH_BYTES; round++) {
+    hostile.addConnections();
+    await flood.meanwhile?.(node);
+    await pause(systemClock(), ROUND_MS);
+
+    for (const path of ["/primary", "/livez", "/v1/kv/small"]) {
+      const { status } = await bystander.request("GET", path);
+      if (status !== 200) failedRequests.push(`${path}: ${status}`);
+    }
+    growthBytes = Math.max(growthBytes, await residentBytes(node) - bytesBefore);
+  }
+
+  print(`${flood.name}: ${Math.round(growthBytes / MB)} MB more`);
+  return { growthBytes, failedRequests };
+}
+
+for (const flood of FLOODS) {
+  Deno.test(`a flood of ${flood.name}`, async (t) => {
+    // `areServices` gives each node its own session, as systemd does.
+    await withPgCluster({ areServices: true }, async (cluster) => {
+      const { primary, epoch } = await cluster.settled();
+      await fillStore(primary.agent);
+
+      const { growthBytes, failedRequests } = await runFlood(primary.agent, flood);
+
+      await t.step("fails no request of another client", () => {
+        assertEquals(failedRequests, []);
+      });
+
+      await t.step("takes a bounded amount of memory", () => {
+        assert(growthBytes < MAX_GROWTH_BYTES, `The node grew by ${growthBytes} bytes`);
+      });
+
+      await t.step("causes no failover, which would begin a new epoch", async () => {
+        const settled = await cluster.settled();
+
+        assertEquals(settled.epoch, epoch);
+      });
+    });
+  });
 }
