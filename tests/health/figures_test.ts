@@ -1,83 +1,129 @@
 /**
- * Tests the figures that the health runs compute from samples of the nodes' status and of the routers' probes.
+ * Tests the figures by which long test runs judge pgraft's health reporting. They are computed from two kinds of
+ * sample: a node's status, which lists "findings" (things that are wrong or worth knowing), and a load balancer's
+ * "probe" of a router. A router also runs "self-tests", and an "alarm" is a finding that says that these fail.
  *
  * @module
  */
 import { assertEquals } from "@std/assert";
 import type { SymptomJson } from "../../server/status/finding_schemas.ts";
 import { findFailedProbes, findRouterAlarms, findWithdrawals, timeUntilNotHealthyMs } from "./figures.ts";
-import type { NodeSample } from "./monitor.ts";
+import type { NodeSample, ProbeSample } from "./monitor.ts";
+
+const FAULT_START_MS = 1000;
 
 /** A node's status at `second`. */
-function sample(second: number, overrides: Partial<NodeSample>): NodeSample {
+function statusAt(second: number, overrides: Partial<NodeSample>): NodeSample {
   return { atMs: second * 1000, node: "node1", hasQuorum: true, isHealthy: false, findings: [], ...overrides };
 }
 
-function finding(code: string, severity = "warning", member = "node2"): SymptomJson {
-  return { code, severity, member } as SymptomJson;
+/** A finding about node2, with only the fields that the figures read. */
+function finding(code: SymptomJson["code"], severity: SymptomJson["severity"]): SymptomJson {
+  return { code, severity, member: "node2" } as SymptomJson;
 }
 
-Deno.test("findRouterAlarms() counts only the findings of failed self-tests", () => {
-  const cases = [
-    { found: finding("router_failing", "problem"), alarms: 1 },
-    { found: finding("router_intermittent"), alarms: 1 },
-    { found: finding("standalone_router_failing"), alarms: 1 },
-    { found: finding("standalone_router_failing", "notice"), alarms: 0 },
-    { found: finding("router_delay"), alarms: 0 },
-    { found: finding("node_unreachable", "problem"), alarms: 0 },
-  ];
+function countAlarms(reported: SymptomJson): number {
+  return findRouterAlarms([statusAt(0, { findings: [reported] })]).length;
+}
 
-  for (const { found, alarms } of cases) {
-    assertEquals(findRouterAlarms([sample(0, { findings: [found] })]).length, alarms, found.code);
-  }
+/** The statuses of two nodes that both report the same alarm at each of these seconds. */
+function alarmAtSeconds(seconds: readonly number[]): NodeSample[] {
+  const findings = [finding("router_failing", "warning")];
+  return seconds.flatMap((second) => ["node1", "node2"].map((node) => statusAt(second, { node, findings })));
+}
+
+/** One probe per character and millisecond, from 0: `R` is ready, and `-` has failed. */
+function probeTimeline(router: string, marks: string): ProbeSample[] {
+  return Array.from(marks, (mark, atMs) => ({ router, atMs, isReady: mark === "R" }));
+}
+
+/** One status per character and second, from 0: `H` is Healthy, and `-` is not. */
+function statusTimeline(node: string, marks: string): NodeSample[] {
+  return Array.from(marks, (mark, second) => statusAt(second, { node, isHealthy: mark === "H" }));
+}
+
+Deno.test("findRouterAlarms() counts the findings of failed self-tests", () => {
+  assertEquals(countAlarms(finding("router_failing", "problem")), 1);
+  assertEquals(countAlarms(finding("router_intermittent", "warning")), 1);
+  assertEquals(countAlarms(finding("standalone_router_failing", "warning")), 1);
 });
 
-Deno.test("findRouterAlarms() counts an alarm once while it lasts, and again when it returns", () => {
-  const findings = [finding("router_failing")];
-  // Two nodes report it for five seconds, and again after a pause.
-  const statuses = [0, 1, 2, 3, 4, 30].flatMap((second) =>
-    ["a", "b"].map((node) => sample(second, { node, findings }))
-  );
-
-  assertEquals(findRouterAlarms(statuses).length, 2);
+Deno.test("findRouterAlarms() ignores a finding that is only a notice", () => {
+  assertEquals(countAlarms(finding("standalone_router_failing", "notice")), 0);
 });
 
-Deno.test("findFailedProbes() excuses a failure only while that router is known to be down", () => {
-  const probes = [
-    { router: "node1", atMs: 5, isReady: false },
-    { router: "node1", atMs: 11, isReady: false },
-    { router: "node2", atMs: 5, isReady: false },
-    { router: "node2", atMs: 6, isReady: true },
-  ];
-
-  const failed = findFailedProbes(probes, [{ router: "node1", fromMs: 0, untilMs: 10 }]);
-
-  assertEquals(failed, [{ router: "node1", atMs: 11, isReady: false }, { router: "node2", atMs: 5, isReady: false }]);
+Deno.test("findRouterAlarms() ignores findings about anything but self-tests", () => {
+  assertEquals(countAlarms(finding("router_delay", "warning")), 0);
+  assertEquals(countAlarms(finding("node_unreachable", "problem")), 0);
 });
 
-Deno.test("findWithdrawals() reports a router at its third failed probe in a row", () => {
-  // One character for each probe: R is ready, and - has failed.
-  const marks = { node1: "--R--R", node2: "R----R" };
-  const probes = Object.entries(marks).flatMap(([router, ofRouter]) =>
-    Array.from(ofRouter, (mark, atMs) => ({ router, atMs, isReady: mark === "R" }))
-  );
+Deno.test("findRouterAlarms() counts a lasting alarm once, however many nodes report it", () => {
+  const alarms = findRouterAlarms(alarmAtSeconds([0, 1, 2, 3, 4]));
 
-  assertEquals(findWithdrawals(probes, []), [{ router: "node2", atMs: 3, isReady: false }]);
+  assertEquals(alarms.length, 1);
 });
 
-Deno.test("timeUntilNotHealthyMs() ends when the last node has permanently stopped reporting Healthy", () => {
-  // One character for each second on each of two nodes: H is Healthy. The fault begins at second 1.
-  const cases = [
-    { first: "HH---", second: "HHH--", expectedMs: 2000 },
-    { first: "H--H-", second: "H----", expectedMs: 3000 },
-    { first: "-----", second: "-----", expectedMs: 0 },
-    { first: "H----", second: "H---H", expectedMs: null },
-  ];
+Deno.test("findRouterAlarms() counts an alarm again when it returns after a pause", () => {
+  const alarms = findRouterAlarms(alarmAtSeconds([0, 1, 2, 3, 4, 30]));
 
-  for (const { expectedMs, ...verdicts } of cases) {
-    const statuses = Object.entries(verdicts).flatMap(([node, marks]) =>
-      Array.from(marks, (mark, second) => sample(second, { node, isHealthy: mark === "H" }))
-    );
-    assertEquals(timeUntilNotHealthyMs(statuses, 1000), expectedMs, JSON.stringify(verdicts));
-  }
+  assertEquals(alarms.length, 2);
+});
+
+Deno.test("findFailedProbes() ignores a successful probe", () => {
+  const probe = { router: "node2", atMs: 6, isReady: true };
+
+  assertEquals(findFailedProbes([probe], []), []);
+});
+
+Deno.test("findFailedProbes() excuses a failure while the router is stopped on purpose", () => {
+  const stop = { router: "node1", fromMs: 0, untilMs: 10 };
+  const probe = { router: "node1", atMs: 5, isReady: false };
+
+  assertEquals(findFailedProbes([probe], [stop]), []);
+});
+
+Deno.test("findFailedProbes() reports a failure after the router's stop has ended", () => {
+  const stop = { router: "node1", fromMs: 0, untilMs: 10 };
+  const probe = { router: "node1", atMs: 11, isReady: false };
+
+  assertEquals(findFailedProbes([probe], [stop]), [probe]);
+});
+
+Deno.test("findFailedProbes() reports a failure while only another router is stopped", () => {
+  const stop = { router: "node1", fromMs: 0, untilMs: 10 };
+  const probe = { router: "node2", atMs: 5, isReady: false };
+
+  assertEquals(findFailedProbes([probe], [stop]), [probe]);
+});
+
+Deno.test("findWithdrawals() reports a router at its third failed probe in a row, as a load balancer would", () => {
+  const probes = [...probeTimeline("node1", "--R--R"), ...probeTimeline("node2", "R----R")];
+
+  const withdrawals = findWithdrawals(probes, []);
+
+  assertEquals(withdrawals, [{ router: "node2", atMs: 3, isReady: false }]);
+});
+
+Deno.test("timeUntilNotHealthyMs() ends when the last node stops reporting Healthy", () => {
+  const statuses = [...statusTimeline("node1", "HH---"), ...statusTimeline("node2", "HHH--")];
+
+  assertEquals(timeUntilNotHealthyMs(statuses, FAULT_START_MS), 3000 - FAULT_START_MS);
+});
+
+Deno.test("timeUntilNotHealthyMs() includes a node's relapse to Healthy", () => {
+  const statuses = [...statusTimeline("node1", "H--H-"), ...statusTimeline("node2", "H----")];
+
+  assertEquals(timeUntilNotHealthyMs(statuses, FAULT_START_MS), 4000 - FAULT_START_MS);
+});
+
+Deno.test("timeUntilNotHealthyMs() is 0 if no node reported Healthy even before the fault", () => {
+  const statuses = [...statusTimeline("node1", "-----"), ...statusTimeline("node2", "-----")];
+
+  assertEquals(timeUntilNotHealthyMs(statuses, FAULT_START_MS), 0);
+});
+
+Deno.test("timeUntilNotHealthyMs() is null if a node still reports Healthy at the end", () => {
+  const statuses = [...statusTimeline("node1", "H----"), ...statusTimeline("node2", "H---H")];
+
+  assertEquals(timeUntilNotHealthyMs(statuses, FAULT_START_MS), null);
 });

@@ -1,6 +1,10 @@
 /**
- * Tests findViolations(), which compares a run of the firewall matrix with the model's prediction. Each row describes a
- * synthetic run of 34 seconds, and the number of violations in it.
+ * Tests findViolations(), which compares what happened during a firewall fault with what a model predicts.
+ *
+ * Each test makes up a run of 34 seconds from the start of the fault. In every second, each host's connection router
+ * gets a write, a read and a load balancer's probe, and a node reports its status. Unless a test says otherwise, no
+ * failover is predicted or happens, everything succeeds, and the status is Healthy. Only the router of the host
+ * `application` varies.
  *
  * @module
  */
@@ -11,17 +15,19 @@ import { findViolations, type Observation, type RouterObservation } from "./verd
 
 const SECONDS = Array.from({ length: 34 }, (_, second) => second);
 
-/** What is expected of the application's router, and what happens. The other routers always work. */
-interface Row {
-  readonly what: string;
-  readonly violations: number;
+interface Prediction extends Partial<RouterExpectation> {
   readonly primary?: Expectation["primary"];
-  readonly expected?: Partial<RouterExpectation>;
+}
+
+interface Run {
+  /** The new primary of each failover. */
   readonly failovers?: readonly Role[];
+  /** The time from the repair of the fault until the cluster is healthy. */
   readonly recoveryMs?: number;
+  /** How long each read takes. */
   readonly readMs?: number;
   commits?(second: number): boolean;
-  isReady?(second: number): boolean;
+  passesProbe?(second: number): boolean;
   isHealthy?(second: number): boolean;
 }
 
@@ -35,7 +41,7 @@ function never(): boolean {
 
 /** One write, read and probe per second through a router, answered by `server`. */
 function observeRouter(
-  { commits = always, isReady = always, readMs = 10 }: Partial<Row>,
+  { commits = always, passesProbe = always, readMs = 10 }: Run,
   server: Role,
 ): RouterObservation {
   return {
@@ -45,7 +51,7 @@ function observeRouter(
       server: commits(second) ? server : null,
     })),
     reads: SECONDS.map((second) => ({ startMs: second * 1000, endMs: second * 1000 + readMs, server })),
-    probes: SECONDS.map((second) => ({ atMs: second * 1000, isReady: isReady(second) })),
+    probes: SECONDS.map((second) => ({ atMs: second * 1000, isReady: passesProbe(second) })),
   };
 }
 
@@ -53,84 +59,157 @@ function byRole<T>(valueOf: (role: Role) => T): Record<Role, T> {
   return Object.fromEntries(ROLES.map((role) => [role, valueOf(role)])) as Record<Role, T>;
 }
 
-function assertViolationCounts(rows: readonly Row[]): void {
-  for (const row of rows) {
-    const { primary = "stays", failovers = [], recoveryMs = 1000, isHealthy = always } = row;
-    const working: RouterExpectation = { outcome: "commits", isInContact: true, avoidsStandby: false };
-    const routers = byRole((role) => role === "application" ? { ...working, ...row.expected } : working);
-    const observed: Observation = {
-      routers: byRole((role) => observeRouter(role === "application" ? row : {}, failovers.at(-1) ?? "primary")),
-      statuses: SECONDS.map((second) => (
-        { atMs: second * 1000, node: "node1", hasQuorum: true, isHealthy: isHealthy(second), findings: [] }
-      )),
-      failovers,
-      recoveryMs,
-    };
+function violationsOf({ primary = "stays", ...applicationRouter }: Prediction, run: Run): string[] {
+  const working: RouterExpectation = { outcome: "commits", isInContact: true, avoidsStandby: false };
+  const routers = byRole((role) => role === "application" ? { ...working, ...applicationRouter } : working);
 
-    assertEquals(findViolations({ primary, routers }, observed).length, row.violations, row.what);
-  }
+  const { failovers = [], recoveryMs = 1000, isHealthy = always } = run;
+  const finalPrimary = failovers.at(-1) ?? "primary";
+  const observed: Observation = {
+    routers: byRole((role) => observeRouter(role === "application" ? run : {}, finalPrimary)),
+    statuses: SECONDS.map((second) => (
+      { atMs: second * 1000, node: "node1", hasQuorum: true, isHealthy: isHealthy(second), findings: [] }
+    )),
+    failovers,
+    recoveryMs,
+  };
+  return findViolations({ primary, routers }, observed);
 }
 
-Deno.test("a run fails unless it has the predicted failovers and recovers within 90 seconds", () => {
-  assertViolationCounts([
-    { what: "no failover", violations: 0 },
-    { what: "a needless failover", failovers: ["standby"], violations: 1 },
-    { what: "the expected failover", primary: "changes", failovers: ["other-standby"], violations: 0 },
-    { what: "a missing failover", primary: "changes", violations: 1 },
-    { what: "a second failover", primary: "changes", failovers: ["standby", "other-standby"], violations: 1 },
-    { what: "the old primary wins", primary: "changes", failovers: ["primary"], violations: 1 },
-    { what: "a late recovery", recoveryMs: 90_001, violations: 1 },
-  ]);
+/** A router that commits nothing, which both its probe and the status show from the start. */
+const NOTICED_FAILURE: Run = { commits: never, passesProbe: never, isHealthy: never };
+
+Deno.test("findViolations() accepts a run without a failover if none is predicted", () => {
+  assertEquals(violationsOf({ primary: "stays" }, { failovers: [] }), []);
 });
 
-Deno.test("a router that can reach the primary must commit within 20 seconds, and keep doing so", () => {
-  assertViolationCounts([
-    { what: "resumes in time", commits: (second) => second < 2 || second >= 19, violations: 0 },
-    { what: "resumes late", commits: (second) => second < 2 || second >= 21, violations: 1 },
-    { what: "commits only at first", commits: (second) => second < 15, violations: 1 },
-    { what: "never commits", commits: never, violations: 1 },
-    { what: "is withdrawn by its probe", isReady: never, violations: 1 },
-  ]);
+Deno.test("findViolations() reports a needless failover", () => {
+  const violations = violationsOf({ primary: "stays" }, { failovers: ["standby"] });
+
+  assertEquals(violations, ["unexpected failovers, to standby"]);
 });
 
-Deno.test("a router that cannot reach the primary must fail its probe, and end the Healthy status if it is in contact", () => {
-  const failing = { expected: { outcome: "fails" }, commits: never, isReady: never, isHealthy: never } as const;
-  assertViolationCounts([
-    {
-      ...failing,
-      what: "in time",
-      isReady: (second) => second < 30,
-      isHealthy: (second) => second < 15,
-      violations: 0,
-    },
-    { ...failing, what: "a late probe", isReady: (second) => second <= 30, violations: 1 },
-    { ...failing, what: "a late status", isHealthy: (second) => second <= 15, violations: 1 },
-    { ...failing, what: "Healthy again", isHealthy: (second) => second === 25, violations: 1 },
-    { ...failing, what: "commits all the same", commits: always, violations: 1 },
-    {
-      ...failing,
-      what: "out of contact",
-      expected: { outcome: "fails", isInContact: false },
-      isHealthy: always,
-      violations: 0,
-    },
-  ]);
+Deno.test("findViolations() accepts the predicted failover to a standby", () => {
+  assertEquals(violationsOf({ primary: "changes" }, { failovers: ["other-standby"] }), []);
 });
 
-Deno.test("a router whose outcome the model leaves open must either commit or fail its probe", () => {
-  const expected = { outcome: "either", isInContact: null } as const;
-  assertViolationCounts([
-    { what: "commits", expected, violations: 0 },
-    { what: "fails", expected, commits: never, isReady: never, violations: 0 },
-    { what: "fails unnoticed", expected, commits: never, violations: 2 },
-  ]);
+Deno.test("findViolations() reports a missing failover", () => {
+  const violations = violationsOf({ primary: "changes" }, { failovers: [] });
+
+  assertEquals(violations, ["there was no failover"]);
 });
 
-Deno.test("a router must avoid a standby that it cannot reach, and the status must report that", () => {
-  const expected = { avoidsStandby: true };
-  assertViolationCounts([
-    { what: "avoided and reported", expected, isHealthy: never, violations: 0 },
-    { what: "readers wait", expected, readMs: 2010, isHealthy: never, violations: 1 },
-    { what: "not reported", expected, violations: 1 },
-  ]);
+Deno.test("findViolations() reports a second failover", () => {
+  const violations = violationsOf({ primary: "changes" }, { failovers: ["standby", "other-standby"] });
+
+  assertEquals(violations, ["unexpected failovers, to standby, other-standby"]);
+});
+
+Deno.test("findViolations() reports a failover that the old primary wins", () => {
+  const violations = violationsOf({ primary: "changes" }, { failovers: ["primary"] });
+
+  assertEquals(violations, ["unexpected failovers, to primary"]);
+});
+
+Deno.test("findViolations() reports a recovery that takes more than 90 seconds", () => {
+  const violations = violationsOf({ primary: "stays" }, { recoveryMs: 90_001 });
+
+  assertEquals(violations, ["not healthy within 90.0 s of the repair"]);
+});
+
+Deno.test("findViolations() accepts a working router that resumes its commits within 20 seconds", () => {
+  const violations = violationsOf({ outcome: "commits" }, { commits: (second) => second < 2 || second >= 19 });
+
+  assertEquals(violations, []);
+});
+
+Deno.test("findViolations() reports a working router that resumes its commits after 20 seconds", () => {
+  const violations = violationsOf({ outcome: "commits" }, { commits: (second) => second < 2 || second >= 21 });
+
+  assertEquals(violations, ["application committed only after 21.0 s"]);
+});
+
+Deno.test("findViolations() reports a working router that stops committing", () => {
+  const violations = violationsOf({ outcome: "commits" }, { commits: (second) => second < 15 });
+
+  assertEquals(violations, ["application stopped committing"]);
+});
+
+Deno.test("findViolations() reports a router that should work but never commits", () => {
+  const violations = violationsOf({ outcome: "commits" }, { commits: never });
+
+  assertEquals(violations, ["application committed nothing"]);
+});
+
+Deno.test("findViolations() reports a working router that fails its probe", () => {
+  const violations = violationsOf({ outcome: "commits" }, { passesProbe: never });
+
+  assertEquals(violations, ["application commits but fails its probe"]);
+});
+
+Deno.test("findViolations() accepts a failure that the probe shows by second 30, and the status by second 15", () => {
+  const run: Run = { commits: never, passesProbe: (second) => second < 30, isHealthy: (second) => second < 15 };
+
+  assertEquals(violationsOf({ outcome: "fails" }, run), []);
+});
+
+Deno.test("findViolations() reports a failing router that still passes its probe at second 30", () => {
+  const violations = violationsOf({ outcome: "fails" }, { ...NOTICED_FAILURE, passesProbe: (second) => second <= 30 });
+
+  assertEquals(violations, ["application did not fail its probe within 30.0 s"]);
+});
+
+Deno.test("findViolations() reports a status that is still Healthy at second 15 of a router's failure", () => {
+  const violations = violationsOf({ outcome: "fails" }, { ...NOTICED_FAILURE, isHealthy: (second) => second <= 15 });
+
+  assertEquals(violations, ['node1 said "Healthy" after 15.0 s while application failed']);
+});
+
+Deno.test("findViolations() reports a status that returns to Healthy during a router's failure", () => {
+  const violations = violationsOf({ outcome: "fails" }, { ...NOTICED_FAILURE, isHealthy: (second) => second === 25 });
+
+  assertEquals(violations, ['node1 said "Healthy" after 15.0 s while application failed']);
+});
+
+Deno.test("findViolations() reports commits through a router that should have no path to the primary", () => {
+  const violations = violationsOf({ outcome: "fails" }, { ...NOTICED_FAILURE, commits: always });
+
+  assertEquals(violations, ["application commits without a path"]);
+});
+
+Deno.test("findViolations() accepts a Healthy status if the cluster cannot hear from the failing router", () => {
+  const violations = violationsOf({ outcome: "fails", isInContact: false }, { ...NOTICED_FAILURE, isHealthy: always });
+
+  assertEquals(violations, []);
+});
+
+Deno.test("findViolations() accepts commits if the model leaves the router's outcome open", () => {
+  assertEquals(violationsOf({ outcome: "either", isInContact: null }, { commits: always }), []);
+});
+
+Deno.test("findViolations() accepts a failure that the probe shows if the model leaves the outcome open", () => {
+  assertEquals(violationsOf({ outcome: "either", isInContact: null }, { commits: never, passesProbe: never }), []);
+});
+
+Deno.test("findViolations() reports a failure that the probe misses even if the model leaves the outcome open", () => {
+  const violations = violationsOf({ outcome: "either", isInContact: null }, { commits: never, passesProbe: always });
+
+  assertEquals(violations, ["application committed nothing", "application did not fail its probe within 30.0 s"]);
+});
+
+Deno.test("findViolations() accepts an unreachable standby that reads avoid and the status shows", () => {
+  assertEquals(violationsOf({ avoidsStandby: true }, { isHealthy: never }), []);
+});
+
+Deno.test("findViolations() reports reads that wait out the 2 s connect timeout of an unreachable standby", () => {
+  const violations = violationsOf({ avoidsStandby: true }, { readMs: 2010, isHealthy: never });
+
+  // Only the reads from second 15 on count.
+  assertEquals(violations, ["19 of 19 read-only logins through application waited or failed"]);
+});
+
+Deno.test("findViolations() reports a Healthy status while a router cannot reach a standby", () => {
+  const violations = violationsOf({ avoidsStandby: true }, { isHealthy: always });
+
+  assertEquals(violations, ['node1 said "Healthy" while application could not reach a standby']);
 });
