@@ -1,5 +1,7 @@
 /**
- * Tests how the replay of an incident is judged: pgraft's own status is compared with what clients observed.
+ * Tests how the replay of an incident is judged: what pgraft's status claimed is compared with what clients observed.
+ * The status claims whether the cluster is writable, how many nodes it can spare, and whether it is "Healthy", which
+ * promises that clients can log in.
  *
  * @module
  */
@@ -9,6 +11,8 @@ import {
   findExcessImpact,
   findFalseClaims,
   isHealthyDespite,
+  type LoginFailure,
+  type LoginSample,
   longestDowntimeMs,
   type StatusSample,
 } from "./verdict.ts";
@@ -18,80 +22,174 @@ function everySecond(seconds: number): number[] {
   return Array.from({ length: seconds + 1 }, (_, second) => second * 1000);
 }
 
-Deno.test("findFalseClaims() reports a status only if it contradicts the observations for ten seconds", () => {
-  // For 20 seconds the status claims `isWritable` and `spareNodes`. In fact `receivers` standbys stream, and writes
-  // succeed for the first `writeSeconds`.
-  const cases = [
-    { isWritable: true, spareNodes: 1, receivers: 2, writeSeconds: 20, falseClaims: 0 },
-    { isWritable: true, spareNodes: 1, receivers: 2, writeSeconds: 10, falseClaims: 0 },
-    { isWritable: true, spareNodes: 1, receivers: 2, writeSeconds: 9, falseClaims: 1 },
-    { isWritable: false, spareNodes: 0, receivers: 2, writeSeconds: 9, falseClaims: 0 },
-    { isWritable: false, spareNodes: 0, receivers: 2, writeSeconds: 10, falseClaims: 1 },
-    { isWritable: true, spareNodes: 0, receivers: 1, writeSeconds: 20, falseClaims: 0 },
-    { isWritable: true, spareNodes: 1, receivers: 1, writeSeconds: 20, falseClaims: 1 },
-  ];
+/** One status per second for 20 seconds, each with the same claim, while `streamingStandbys` in fact stream. */
+function constantStatus(
+  { isWritable, spareNodes, streamingStandbys }: { isWritable: boolean; spareNodes: number; streamingStandbys: number },
+): StatusSample[] {
+  const claim = { isWritable, spareNodes, text: isWritable ? "Writable" : "Not writable" };
+  return everySecond(20).map((atMs) => ({ atMs, claim, receivers: streamingStandbys, isHealthy: false }));
+}
 
-  for (const row of cases) {
-    const { isWritable, spareNodes, receivers } = row;
-    const claim = { isWritable, spareNodes, text: "" };
-    const samples = everySecond(20).map((atMs): StatusSample => ({ atMs, claim, receivers, isHealthy: false }));
+const CLAIMS_WRITABLE = constantStatus({ isWritable: true, spareNodes: 1, streamingStandbys: 2 });
+const CLAIMS_NOT_WRITABLE = constantStatus({ isWritable: false, spareNodes: 0, streamingStandbys: 2 });
 
-    assertEquals(findFalseClaims(samples, everySecond(row.writeSeconds)).length, row.falseClaims, JSON.stringify(row));
+/** The times of acknowledged writes: one per second, up to and including `lastSecond`. */
+function writesUntil(lastSecond: number): number[] {
+  return everySecond(lastSecond);
+}
+
+/** One status per second for 30 seconds, which is Healthy up to and including `lastSecond`. */
+function healthyUntil(lastSecond: number): StatusSample[] {
+  return everySecond(30).map((atMs) => ({ atMs, claim: null, receivers: 2, isHealthy: atMs <= lastSecond * 1000 }));
+}
+
+/** One login per second for 30 seconds. */
+function loginsFailing(fails: (second: number) => boolean): LoginSample[] {
+  return everySecond(30).map((atMs) => ({ atMs, hasFailed: fails(atMs / 1000) }));
+}
+
+/** By default a timeout, which has no SQLSTATE, at a router that both the client and the cluster can reach. */
+function loginFailure(overrides: Partial<LoginFailure>): LoginFailure {
+  return { code: "", isHostReachable: true, isInContact: true, ...overrides };
+}
+
+Deno.test("findFalseClaims() accepts a writable status while writes succeed", () => {
+  assertEquals(findFalseClaims(CLAIMS_WRITABLE, writesUntil(20)), []);
+});
+
+Deno.test("findFalseClaims() tolerates a writable status without writes for less than ten seconds", () => {
+  // The status is wrong from second 11 to second 20.
+  assertEquals(findFalseClaims(CLAIMS_WRITABLE, writesUntil(10)), []);
+});
+
+Deno.test("findFalseClaims() reports a writable status without writes for ten seconds", () => {
+  // The status is wrong from second 10 to second 20.
+  const falseClaims = findFalseClaims(CLAIMS_WRITABLE, writesUntil(9));
+
+  assertEquals(falseClaims, ['The status said "Writable" while no write succeeded']);
+});
+
+Deno.test("findFalseClaims() tolerates writes under an unwritable status for less than ten seconds", () => {
+  assertEquals(findFalseClaims(CLAIMS_NOT_WRITABLE, writesUntil(9)), []);
+});
+
+Deno.test("findFalseClaims() reports writes under an unwritable status for ten seconds", () => {
+  const falseClaims = findFalseClaims(CLAIMS_NOT_WRITABLE, writesUntil(10));
+
+  assertEquals(falseClaims, ['The status said "Not writable" while writes succeeded']);
+});
+
+Deno.test("findFalseClaims() accepts one streaming standby if the status claims no spare node", () => {
+  const statuses = constantStatus({ isWritable: true, spareNodes: 0, streamingStandbys: 1 });
+
+  assertEquals(findFalseClaims(statuses, writesUntil(20)), []);
+});
+
+Deno.test("findFalseClaims() reports the claim of a spare node with fewer than two streaming standbys", () => {
+  const statuses = constantStatus({ isWritable: true, spareNodes: 1, streamingStandbys: 1 });
+
+  const falseClaims = findFalseClaims(statuses, writesUntil(20));
+
+  assertEquals(falseClaims, ['The status said "Writable" while too few standbys were streaming']);
+});
+
+Deno.test("isHealthyDespite() is false while logins have failed for less than 15 seconds", () => {
+  const logins = loginsFailing((second) => second >= 16);
+
+  assertEquals(isHealthyDespite(healthyUntil(30), logins), false);
+});
+
+Deno.test("isHealthyDespite() is true once logins have failed for 15 seconds", () => {
+  const logins = loginsFailing((second) => second >= 15);
+
+  assertEquals(isHealthyDespite(healthyUntil(30), logins), true);
+});
+
+Deno.test("isHealthyDespite() gives the status less than 15 seconds to notice failing logins", () => {
+  const logins = loginsFailing(() => true);
+
+  assertEquals(isHealthyDespite(healthyUntil(14), logins), false);
+  assertEquals(isHealthyDespite(healthyUntil(15), logins), true);
+});
+
+Deno.test("isHealthyDespite() restarts the 15 seconds at each successful login", () => {
+  const successfulSeconds = [0, 15, 30];
+  const logins = loginsFailing((second) => !successfulSeconds.includes(second));
+
+  assertEquals(isHealthyDespite(healthyUntil(30), logins), false);
+});
+
+Deno.test("contradictsHealthy() is true for a login that the cluster fails to serve", () => {
+  const sqlStates = {
+    "a timeout": "",
+    "an unreachable primary": "08006",
+    "no quorum": "57P03",
+    "too many connections": "53300",
+  };
+
+  for (const [cause, code] of Object.entries(sqlStates)) {
+    assertEquals(contradictsHealthy(loginFailure({ code })), true, cause);
   }
 });
 
-Deno.test("isHealthyDespite() is true once logins have failed for 15 seconds under a Healthy status", () => {
-  const cases = [
-    { healthyUntil: 30, fails: (second: number) => second >= 16, isFalse: false },
-    { healthyUntil: 30, fails: (second: number) => second >= 15, isFalse: true },
-    { healthyUntil: 14, fails: () => true, isFalse: false },
-    { healthyUntil: 15, fails: () => true, isFalse: true },
-    { healthyUntil: 30, fails: (second: number) => second % 15 !== 0, isFalse: false },
-  ];
+Deno.test("contradictsHealthy() is false for a login that the user's own rules reject", () => {
+  const sqlStates = {
+    "a wrong password": "28P01",
+    "a pg_hba rule": "28000",
+    "a revoked CONNECT": "42501",
+    "a login trigger": "P0001",
+  };
 
-  for (const [index, { healthyUntil, fails, isFalse }] of cases.entries()) {
-    const samples = everySecond(30).map((atMs): StatusSample => (
-      { atMs, claim: null, receivers: 2, isHealthy: atMs <= healthyUntil * 1000 }
-    ));
-    const logins = everySecond(30).map((atMs) => ({ atMs, hasFailed: fails(atMs / 1000) }));
-
-    assertEquals(isHealthyDespite(samples, logins), isFalse, `case ${index}`);
+  for (const [cause, code] of Object.entries(sqlStates)) {
+    assertEquals(contradictsHealthy(loginFailure({ code })), false, cause);
   }
 });
 
-Deno.test("contradictsHealthy() is true for a failed login, unless its cause is outside the definition of Healthy", () => {
-  const cases = [
-    { what: "a timeout", contradicts: true },
-    { what: "an unreachable primary", code: "08006", contradicts: true },
-    { what: "no quorum", code: "57P03", contradicts: true },
-    { what: "too many connections", code: "53300", contradicts: true },
-    { what: "a wrong password", code: "28P01", contradicts: false },
-    { what: "a pg_hba rule", code: "28000", contradicts: false },
-    { what: "a revoked CONNECT", code: "42501", contradicts: false },
-    { what: "a login trigger", code: "P0001", contradicts: false },
-    { what: "the client's network", isHostReachable: false, contradicts: false },
-    { what: "a router out of contact", code: "57P03", isInContact: false, contradicts: false },
-  ];
-
-  for (const { what, contradicts, ...failure } of cases) {
-    assertEquals(
-      contradictsHealthy({ code: "", isHostReachable: true, isInContact: true, ...failure }),
-      contradicts,
-      what,
-    );
-  }
+Deno.test("contradictsHealthy() is false if the client cannot reach the router's host", () => {
+  assertEquals(contradictsHealthy(loginFailure({ isHostReachable: false })), false);
 });
 
-Deno.test("findExcessImpact() reports each failover, clone or session loss beyond the expected outcome", () => {
-  const observed = { failovers: 2, clones: 1, sessions: "all" } as const;
+Deno.test("contradictsHealthy() is false if the router has lost contact with the cluster", () => {
+  const cannotConnectNow = "57P03";
 
-  // The second argument is what the incident is allowed to cause.
-  assertEquals(findExcessImpact(observed, observed), []);
-  assertEquals(findExcessImpact({ failovers: 0, clones: 0, sessions: "standby" }, observed), []);
-  assertEquals(findExcessImpact(observed, {}).length, 3);
-  assertEquals(findExcessImpact(observed, { failovers: 1, clones: 1, sessions: "standby" }).length, 2);
+  assertEquals(contradictsHealthy(loginFailure({ code: cannotConnectNow, isInContact: false })), false);
+});
+
+/** Two failovers, one standby that was cloned again, and the loss of all client sessions. */
+const HEAVY_IMPACT = { failovers: 2, clones: 1, sessions: "all" } as const;
+
+Deno.test("findExcessImpact() accepts exactly the allowed impact", () => {
+  const allowed = HEAVY_IMPACT;
+
+  assertEquals(findExcessImpact(HEAVY_IMPACT, allowed), []);
+});
+
+Deno.test("findExcessImpact() accepts less than the allowed impact", () => {
+  const allowed = HEAVY_IMPACT;
+
+  assertEquals(findExcessImpact({ failovers: 0, clones: 0, sessions: "standby" }, allowed), []);
+});
+
+Deno.test("findExcessImpact() allows no impact by default", () => {
+  const excess = findExcessImpact(HEAVY_IMPACT, {});
+
+  assertEquals(excess, [
+    "Failovers: 2, expected at most 0",
+    "Clones: 1, expected at most 0",
+    "Sessions lost: all, expected none",
+  ]);
+});
+
+Deno.test("findExcessImpact() reports only the kinds of impact that exceed their limit", () => {
+  const allowed = { failovers: 1, clones: 1, sessions: "standby" } as const;
+
+  const excess = findExcessImpact(HEAVY_IMPACT, allowed);
+
+  assertEquals(excess, ["Failovers: 2, expected at most 1", "Sessions lost: all, expected standby"]);
 });
 
 Deno.test("longestDowntimeMs() is the longest time between two acknowledged writes", () => {
-  assertEquals(longestDowntimeMs([9000, 9100, 12_000, 12_100]), 2900);
+  const writeTimesMs = [9000, 9100, 12_000, 12_100];
+
+  assertEquals(longestDowntimeMs(writeTimesMs), 12_000 - 9100);
 });
