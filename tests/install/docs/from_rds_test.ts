@@ -1,12 +1,15 @@
 /**
- * Follows the migration by logical replication in docs/start/migrate.md, from a plain PostgreSQL that stands in for RDS
- * and keeps taking writes.
+ * Follows the migration by logical replication in docs/start/migrate.md. The "source" is a plain PostgreSQL that stands
+ * in for RDS, and keeps taking writes. Its database `shop` moves to a three-node cluster, through the subscription
+ * `move_in`. `docBlock()` returns a code block of the guide, with its example values replaced.
+ *
+ * The steps share the source and the cluster, and run in the order of the migration.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertGreaterOrEqual, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
-import { sendSignal } from "../../../base/mod.ts";
+import { present, sendSignal } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
@@ -19,8 +22,11 @@ import { rowsOf, sqlValue } from "../../kits/postgres/sql_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
 const SUBSCRIPTION_CONFIRMS_EARLY = /subscription "careless" confirms rows/;
+/** The exit code of `pgraft ctl health` when there is a warning, and of the guide's comparison when rows differ. */
+const FAILS = 1;
 
 const SHOP = { database: "shop" };
+/** One table has a name that needs quoting, and `visits` has no key. */
 const SCHEMA = `
   set role shop;
   create table orders (id bigserial primary key, amount int, at timestamptz default now());
@@ -29,13 +35,14 @@ const SCHEMA = `
   create table visits (page text);
   create sequence invoices;
   alter sequence invoices restart with 500`;
+/** Inserts, updates and deletes one order each. */
 const WRITE = `with made as (insert into orders (amount) values (0) returning id),
     changed as (update orders set amount = amount + 1 where id = (select id - 1 from made))
   delete from orders where id = (select id - 10000 from made)`;
 
 /**
- * Two more subscriptions, with their `synchronous_commit`. Unlike the guide's, each loses a row in a failover: one
- * confirms rows too early, and the other's worker is restarted while it waits for a standby.
+ * Two more subscriptions, with their `synchronous_commit`. Each has a table of its name. Unlike the guide's, each loses
+ * a row in a failover: one confirms rows too early, and the other's worker is restarted while it waits for a standby.
  */
 const UNSAFE_SUBSCRIPTIONS = { careless: "off", restarted: "on" };
 
@@ -43,11 +50,16 @@ interface Migration {
   readonly cluster: PgCluster;
   /** The port of the source, a plain PostgreSQL. */
   readonly port: number;
-  /** Runs commands of the guide on a node that is up. */
+  /** Runs commands of the guide on a standby, and asserts their exit code, by default 0. */
   run(script: string, code?: number): Promise<string>;
 }
 
-/** The cluster's disposal ends the server, because it is in the cluster's directory. */
+/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
+async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
+  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
+}
+
+/** Returns the source's port. The cluster's disposal ends the server, because it is in the cluster's directory. */
 async function startSource({ root }: PgCluster): Promise<number> {
   const [port = 0] = allocatePorts(1);
   const directory = join(root, "source");
@@ -71,7 +83,7 @@ async function onSource(port: number, sql: string, database = "shop"): Promise<(
   return [...(await connection.query(sql, CHANGE_TIMEOUT_MS)).rows];
 }
 
-/** Writes until the session is terminated, and returns why it ended. */
+/** Writes to the source until that fails, and returns the error. */
 async function writeOrders(port: number): Promise<string> {
   using connection = await connectPostgres({ address: { host: "127.0.0.1", port }, database: "shop" });
   try {
@@ -89,31 +101,24 @@ function readViews({ nodes }: PgCluster): Promise<ClusterJson[]> {
   return Promise.all(nodes.map(({ agent }) => agent.client.read<ClusterJson>("/v1/cluster")));
 }
 
-/** Each node asks for the primary's measurements at its own time. */
+/** Counts the nodes whose status warns of a subscription. Each learns of it from the primary at its own time. */
 async function countWarningNodes(cluster: PgCluster): Promise<number> {
   const views = await readViews(cluster);
   return views.filter(({ findings }) => findings.some(({ code }) => code === "subscription")).length;
 }
 
-async function reportsConflict({ cluster, port, run }: Migration): Promise<void> {
+async function runOnStandby(cluster: PgCluster, sourcePort: number, script: string, code: number): Promise<string> {
   const { primary } = await cluster.untilWritable();
-  assertEquals(await countWarningNodes(cluster), 0);
-
-  // A row on the subscriber conflicts with the source's next insert.
-  await rowsOf(primary, `insert into "Odd 'notes'" values (1, 'in the way')`, SHOP);
-  await onSource(port, `insert into "Odd 'notes'" (t) values ('first')`);
-  await untilHolds(
-    "health names the subscription",
-    async () => await countWarningNodes(cluster) === cluster.nodes.length,
-  );
-  assertMatch(await run(docBlock("docs/start/migrate.md#progress"), 1), /the subscription move_in is failing/);
-
-  await rowsOf(primary, `delete from "Odd 'notes'"`, SHOP);
-  await untilHolds("the subscription has recovered", async () => await countWarningNodes(cluster) === 0);
+  const standby = present(cluster.cluster.up().find(({ id }) => id !== primary.id), "a running standby");
+  // This defines the shell functions `old` and `new`, which are psql on the source and on the cluster.
+  const prelude = docBlock("docs/start/migrate.md#shell", {
+    "host=shop.example.com port=5432 sslmode=require": `host=127.0.0.1 port=${sourcePort}`,
+    "pgraft ctl sql": `${PGRAFT_IN_SHELL} ctl sql --api ${ctlSocketOf(cluster, standby.id)}`,
+  });
+  return await runShellOnNode(standby, `cd ${cluster.root}\n${prelude}${script}`, code);
 }
 
-async function addUnsafeSubscriptions({ cluster, port, run }: Migration): Promise<void> {
-  const { primary } = await cluster.untilWritable();
+async function addUnsafeSubscriptions({ cluster, port }: Migration, primary: PgNode): Promise<void> {
   const password = await Deno.readTextFile(join(cluster.root, "password"));
   for (const [name, commit] of Object.entries(UNSAFE_SUBSCRIPTIONS)) {
     await onSource(port, `create table ${name} (n int); create publication ${name} for table ${name}`, "postgres");
@@ -124,127 +129,218 @@ async function addUnsafeSubscriptions({ cluster, port, run }: Migration): Promis
          publication ${name} with (copy_data = false, synchronous_commit = ${commit})`,
     );
   }
-
-  await insertIntoUnsafeTables(port, 1);
-  await untilUnsafeTablesHave(primary, 1);
-  await untilHolds("the primary's report of the subscription has reached every node", async () => {
-    const views = await readViews(cluster);
-    return views.every(({ findings }) => findings.some(({ text }) => SUBSCRIPTION_CONFIRMS_EARLY.test(text)));
-  });
-  assertMatch(await run("sudo pgraft ctl health", 1), SUBSCRIPTION_CONFIRMS_EARLY);
 }
 
-/** Returns a position in the source's WAL after the commit. */
-async function insertIntoUnsafeTables(port: number, n: number): Promise<string> {
-  await onSource(
-    port,
-    Object.keys(UNSAFE_SUBSCRIPTIONS).map((name) => `insert into ${name} values (${n})`).join(";"),
-    "postgres",
-  );
+/** Inserts a row into the source's table of each unsafe subscription, and returns a WAL position after the commit. */
+async function insertIntoUnsafeTables(port: number, { row }: { row: number }): Promise<string> {
+  const inserts = Object.keys(UNSAFE_SUBSCRIPTIONS).map((name) => `insert into ${name} values (${row})`);
+  await onSource(port, inserts.join(";"), "postgres");
   return String(await onSource(port, "select pg_current_wal_lsn()"));
 }
 
-async function untilUnsafeTablesHave(node: PgNode, n: number): Promise<void> {
+async function untilUnsafeTablesHave(node: PgNode, { row }: { row: number }): Promise<void> {
   for (const name of Object.keys(UNSAFE_SUBSCRIPTIONS)) {
-    await untilHolds(`${name} has ${n}`, async () => await sqlValue(node, `select max(n) from ${name}`) === `${n}`);
+    await untilHolds(`${name} has ${row}`, async () => await sqlValue(node, `select max(n) from ${name}`) === `${row}`);
   }
 }
 
-/** Loses the primary at the worst moment: it has applied rows, and has sent none of them to a standby. */
-async function failsOverWithUnsentRows({ cluster, port }: Migration): Promise<void> {
-  const { primary, epoch } = await cluster.untilWritable();
+/** Keeps the primary's WAL from reaching any standby. */
+async function freezeWalSenders(primary: PgNode): Promise<void> {
   for (const [pid] of await rowsOf(primary, "select pid from pg_stat_replication")) sendSignal(Number(pid), "SIGSTOP");
-
-  // Two workers wait for a standby: the guide's, and the one that is then restarted.
-  const lsn = await insertIntoUnsafeTables(port, 2);
-  const waiting =
-    "from pg_stat_subscription join pg_stat_activity using (pid) where wait_event = 'SyncRep' and subname <> 'careless'";
-  await untilHolds("two workers wait", async () => await sqlValue(primary, `select count(*) ${waiting}`) === "2");
-  await rowsOf(primary, "select pg_terminate_backend(pid) from pg_stat_subscription where subname = 'restarted'");
-  const confirmed = `select slot_name from pg_replication_slots where confirmed_flush_lsn >= '${lsn}' order by 1`;
-  await untilHolds(
-    "only the unsafe subscriptions have confirmed the row",
-    async () => String(await onSource(port, confirmed)) === "careless,restarted",
-  );
-  await primary.kill();
-
-  // The unsafe subscriptions have lost row 2.
-  const next = (await cluster.untilWritable(epoch)).primary;
-  await insertIntoUnsafeTables(port, 3);
-  await untilUnsafeTablesHave(next, 3);
-  for (const name of Object.keys(UNSAFE_SUBSCRIPTIONS)) {
-    assertEquals(await rowsOf(next, `select n from ${name} order by n`), [["1"], ["3"]], name);
-    await rowsOf(next, `drop subscription ${name}`);
-  }
 }
 
-async function cutsOver({ cluster, port, run }: Migration, writer: Promise<string>): Promise<void> {
-  assertMatch(await run(docBlock("docs/start/migrate.md#rds-stop")), /^[1-9]\d* sessions ended/);
-  assertMatch(await writer, /terminating connection|closed/);
-  await run(docBlock("docs/start/migrate.md#drain"));
-  await run(docBlock("docs/start/migrate.md#sequences"));
-  const compare = docBlock("docs/start/migrate.md#compare");
-  assertEquals(await run(compare), "The rows are the same\n");
-
-  // The guide's comparison is right, and notices a difference.
-  const { primary } = await cluster.untilWritable();
-  for (const sql of ["select id, amount, extract(epoch from at) from orders order by id", `table "Odd 'notes'"`]) {
-    assertEquals(await rowsOf(primary, sql, SHOP), await onSource(port, sql));
-  }
-  await rowsOf(primary, `update "Odd 'notes'" set t = 'other'`, SHOP);
-  assertStringIncludes(await run(compare, 1), "Odd 'notes'");
-
-  await run(docBlock("docs/start/migrate.md#rds-finish"));
-  assertEquals(await onSource(port, "select slot_name from pg_replication_slots"), []);
-
-  // The sequences have been carried over.
-  const next = Number(await onSource(port, "select max(id) + 1 from orders"));
-  const insert = "insert into orders (amount) values (0) returning id, nextval('invoices')";
-  const [[id, invoice] = []] = await rowsOf(primary, insert, { ...SHOP, role: "shop" });
-  assert(Number(id) >= next);
-  assertEquals(invoice, "500");
-
-  // The source is read-only, until the guide's rollback.
-  assertMatch(await writeOrders(port), /read-only/);
-  await run(docBlock("docs/start/migrate.md#back"));
-  await onSource(port, WRITE);
+/** Waits until the workers of `move_in` and `restarted` both wait for a standby to acknowledge their commit. */
+async function untilWorkersWaitForStandby(primary: PgNode): Promise<void> {
+  const countWaiting = `select count(*) from pg_stat_subscription join pg_stat_activity using (pid)
+    where wait_event = 'SyncRep' and subname <> 'careless'`;
+  await untilHolds("two workers wait", async () => await sqlValue(primary, countWaiting) === "2");
 }
 
-Deno.test("docs/start/migrate.md migrates every row of a live database, across a failover (T40)", () =>
-  withPgCluster({}, async (cluster) => {
-    const port = await startSource(cluster);
-    /** Runs commands of the guide on a standby, and expects the exit `code`. */
-    const run = async (script: string, code = 0): Promise<string> => {
-      const { primary } = await cluster.untilWritable();
-      const node = cluster.cluster.up().find(({ id }) => id !== primary.id);
-      assert(node);
-      const shell = docBlock("docs/start/migrate.md#shell", {
-        "host=shop.example.com port=5432 sslmode=require": `host=127.0.0.1 port=${port}`,
-        "pgraft ctl sql": `${PGRAFT_IN_SHELL} ctl sql --api ${ctlSocketOf(cluster, node.id)}`,
-      });
-      return await runShellOnNode(node, `cd ${cluster.root}\n${shell}${script}`, code);
-    };
-    const migration = { cluster, port, run };
-    const writer = writeOrders(port);
+/** Lists the tables that are still being copied and the subscription's lag, and runs `pgraft ctl health`. */
+function showProgress({ run }: Migration, code?: number): Promise<string> {
+  return run(docBlock("docs/start/migrate.md#progress"), code);
+}
 
-    const check = docBlock("docs/start/migrate.md#rds-check");
-    assertEquals(await run(check), "no key: public.visits\n");
+async function testInitialCopy(t: Deno.TestContext, migration: Migration): Promise<void> {
+  const { port, run } = migration;
+  const preflightCheck = docBlock("docs/start/migrate.md#rds-check");
+
+  await step(t, "the preflight check names the table without a key", async () => {
+    assertEquals(await run(preflightCheck), "no key: public.visits\n");
+  });
+
+  await step(t, "the preflight check passes once that table has a replica identity", async () => {
     await onSource(port, "alter table visits replica identity full");
-    assertEquals(await run(check), "");
 
+    assertEquals(await run(preflightCheck), "");
+  });
+
+  await step(t, "the subscription copies all tables", async () => {
+    // This creates the user and the database, and copies the schema with pg_dump.
     await run(docBlock("docs/start/migrate.md#schema"));
+
+    // This creates the publication and the subscription. The role rds_replication exists only on RDS.
     await run(
-      docBlock("docs/start/migrate.md#subscribe", {
-        "grant rds_replication to mover": "alter role mover replication",
-      }),
+      docBlock("docs/start/migrate.md#subscribe", { "grant rds_replication to mover": "alter role mover replication" }),
     );
 
-    const progress = docBlock("docs/start/migrate.md#progress");
-    await untilHolds("the tables are copied", async () => /^behind by .*\nHealthy/.test(await run(progress)));
-    await run(docBlock("docs/start/migrate.md#analyze"));
+    await untilHolds("the tables are copied", async () => /^behind by .*\nHealthy/.test(await showProgress(migration)));
+  });
 
-    await reportsConflict(migration);
-    await addUnsafeSubscriptions(migration);
-    await failsOverWithUnsentRows(migration);
-    await cutsOver(migration, writer);
-  }));
+  await step(t, "the copied tables can be analyzed", async () => {
+    await run(docBlock("docs/start/migrate.md#analyze"));
+  });
+}
+
+async function testConflict(t: Deno.TestContext, migration: Migration): Promise<void> {
+  const { cluster, port } = migration;
+  const { primary } = await cluster.untilWritable();
+
+  await step(t, "no node warns of a working subscription", async () => {
+    assertEquals(await countWarningNodes(cluster), 0);
+  });
+
+  await step(t, "every node warns when a conflicting row stops the subscription", async () => {
+    // The source's next insert also gets the key 1.
+    await rowsOf(primary, `insert into "Odd 'notes'" values (1, 'in the way')`, SHOP);
+
+    await onSource(port, `insert into "Odd 'notes'" (t) values ('first')`);
+
+    await untilHolds("all nodes warn", async () => await countWarningNodes(cluster) === cluster.nodes.length);
+    assertMatch(await showProgress(migration, FAILS), /the subscription move_in is failing/);
+  });
+
+  await step(t, "the warning ends when the conflicting row is deleted", async () => {
+    await rowsOf(primary, `delete from "Odd 'notes'"`, SHOP);
+
+    await untilHolds("the subscription has recovered", async () => await countWarningNodes(cluster) === 0);
+  });
+}
+
+/**
+ * Loses the primary at the worst moment: it has applied rows, and has sent none of them to a standby. The unsafe
+ * subscriptions prove that the moment is that bad. The comparison at the cut-over shows that the guide's lost nothing.
+ */
+async function testFailover(t: Deno.TestContext, migration: Migration): Promise<void> {
+  const { cluster, port, run } = migration;
+  const { primary, epoch } = await cluster.untilWritable();
+  await addUnsafeSubscriptions(migration, primary);
+  await insertIntoUnsafeTables(port, { row: 1 });
+  await untilUnsafeTablesHave(primary, { row: 1 });
+
+  await step(t, "health warns of a subscription that confirms rows before a standby has them", async () => {
+    await untilHolds("the primary's report of the subscription has reached every node", async () => {
+      const views = await readViews(cluster);
+      return views.every(({ findings }) => findings.some(({ text }) => SUBSCRIPTION_CONFIRMS_EARLY.test(text)));
+    });
+
+    assertMatch(await run("sudo pgraft ctl health", FAILS), SUBSCRIPTION_CONFIRMS_EARLY);
+  });
+
+  await step(t, "only the unsafe subscriptions confirm a row that no standby has", async () => {
+    await freezeWalSenders(primary);
+
+    const lsn = await insertIntoUnsafeTables(port, { row: 2 });
+    await untilWorkersWaitForStandby(primary);
+    await rowsOf(primary, "select pg_terminate_backend(pid) from pg_stat_subscription where subname = 'restarted'");
+
+    const listConfirming =
+      `select slot_name from pg_replication_slots where confirmed_flush_lsn >= '${lsn}' order by 1`;
+    await untilHolds(
+      "only the unsafe subscriptions have confirmed the row",
+      async () => String(await onSource(port, listConfirming)) === "careless,restarted",
+    );
+  });
+
+  await step(t, "the unsafe subscriptions lose that row in a failover", async () => {
+    await primary.kill();
+    const { primary: newPrimary } = await cluster.untilWritable(epoch);
+
+    await insertIntoUnsafeTables(port, { row: 3 });
+    await untilUnsafeTablesHave(newPrimary, { row: 3 });
+
+    for (const name of Object.keys(UNSAFE_SUBSCRIPTIONS)) {
+      assertEquals(await rowsOf(newPrimary, `select n from ${name} order by n`), [["1"], ["3"]], name);
+      await rowsOf(newPrimary, `drop subscription ${name}`);
+    }
+  });
+}
+
+async function testCutOver(t: Deno.TestContext, migration: Migration, writerError: Promise<string>): Promise<void> {
+  const { cluster, port, run } = migration;
+  const { primary } = await cluster.untilWritable();
+  // This compares the number and a hash of each table's rows on both sides.
+  const compareTables = docBlock("docs/start/migrate.md#compare");
+
+  await step(t, "making the source read-only ends the application's session", async () => {
+    const output = await run(docBlock("docs/start/migrate.md#rds-stop"));
+
+    assertMatch(output, /^[1-9]\d* sessions ended/);
+    assertMatch(await writerError, /terminating connection|closed/);
+  });
+
+  await step(t, "the guide's comparison finds the same rows on both sides", async () => {
+    // These wait for the subscription to catch up, and copy the values of the sequences.
+    await run(docBlock("docs/start/migrate.md#drain"));
+    await run(docBlock("docs/start/migrate.md#sequences"));
+
+    assertEquals(await run(compareTables), "The rows are the same\n");
+  });
+
+  await step(t, "the rows are indeed the same", async () => {
+    for (const sql of ["select id, amount, extract(epoch from at) from orders order by id", `table "Odd 'notes'"`]) {
+      assertEquals(await rowsOf(primary, sql, SHOP), await onSource(port, sql));
+    }
+  });
+
+  await step(t, "the guide's comparison names a table that differs", async () => {
+    await rowsOf(primary, `update "Odd 'notes'" set t = 'other'`, SHOP);
+
+    assertStringIncludes(await run(compareTables, FAILS), "Odd 'notes'");
+  });
+
+  await step(t, "dropping the subscription leaves no replication slot on the source", async () => {
+    await run(docBlock("docs/start/migrate.md#rds-finish"));
+
+    assertEquals(await onSource(port, "select slot_name from pg_replication_slots"), []);
+  });
+
+  await step(t, "the sequences continue where the source's stopped", async () => {
+    const firstUnusedId = Number(await onSource(port, "select max(id) + 1 from orders"));
+    const insert = "insert into orders (amount) values (0) returning id, nextval('invoices')";
+
+    const [inserted = []] = await rowsOf(primary, insert, { ...SHOP, role: "shop" });
+
+    const [id, invoice] = inserted;
+    assertGreaterOrEqual(Number(id), firstUnusedId);
+    assertEquals(invoice, "500");
+  });
+
+  await step(t, "the source stays read-only", async () => {
+    assertMatch(await writeOrders(port), /read-only/);
+  });
+
+  await step(t, "the guide's rollback makes the source writable again", async () => {
+    await run(docBlock("docs/start/migrate.md#back"));
+
+    await onSource(port, WRITE);
+  });
+}
+
+Deno.test("docs/start/migrate.md migrates every row of a live database, across a failover (T40)", async (t) => {
+  await withPgCluster({}, async (cluster) => {
+    const port = await startSource(cluster);
+    const migration: Migration = {
+      cluster,
+      port,
+      run: (script, code = 0) => runOnStandby(cluster, port, script, code),
+    };
+    // The application writes until the cut-over.
+    const writerError = writeOrders(port);
+
+    await testInitialCopy(t, migration);
+    await testConflict(t, migration);
+    await testFailover(t, migration);
+    await testCutOver(t, migration, writerError);
+  });
+});

@@ -1,9 +1,13 @@
 /**
- * Follows the quick start and the everyday guides on three machines, in the order in which a new user would.
+ * Follows the quick start and the everyday guides on three machines, in the order in which a new user would. The steps
+ * share the cluster. Most only check that the documented commands succeed.
+ *
+ * `docBlock()` returns a code block of the documentation, with its example values replaced. A machine's `run()` throws
+ * if any command fails, and its `retry()` repeats a script until it succeeds.
  *
  * @module
  */
-import { assert, assertMatch } from "@std/assert";
+import { assertMatch } from "@std/assert";
 import { type DocMachine, type DocNetwork, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
@@ -11,11 +15,19 @@ import { followGuides } from "./guides.ts";
 
 type Machines = readonly [DocMachine, DocMachine, DocMachine];
 
-const WRITE = docBlock("docs/start/quick-start.md#write");
-/** The variables that the reader's shell keeps. */
-const LOGIN = WRITE.replace(/^psql .*/m, "");
+/** Sets the password and the connection string `$DB`, and creates the table `hello` with the row "world". */
+const FIRST_WRITE = docBlock("docs/start/quick-start.md#write");
+/** That block without its psql command. A user's shell would still have these variables in later blocks. */
+const SET_LOGIN = FIRST_WRITE.replace(/^psql .*/m, "");
+/** Succeeds if the cluster is healthy, and can do without a node. */
 const HEALTHY = "pgraft ctl health; pgraft ctl restart --check node1";
 
+/** Runs a step, and aborts the test if it fails. That makes `withMachines()` show the nodes' logs. */
+async function step(t: Deno.TestContext, name: string, run: (t: Deno.TestContext) => Promise<void>): Promise<void> {
+  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
+}
+
+/** Runs `pgraft init` on the first machine, and `pgraft init --join` with its tokens on the others. */
 async function setUp({ add }: DocNetwork): Promise<Machines> {
   const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
   const [one, ...others] = machines;
@@ -31,53 +43,98 @@ async function setUp({ add }: DocNetwork): Promise<Machines> {
   return machines;
 }
 
-async function getStarted([one, two]: Machines): Promise<void> {
-  assertMatch(await one.run(docBlock("docs/start/quick-start.md#status")), /node3.* {2}streaming/);
-  await one.run(WRITE);
+async function testQuickStart(t: Deno.TestContext, [one, two]: Machines): Promise<void> {
+  await step(t, "ctl status shows a streaming standby", async () => {
+    const status = await one.run(docBlock("docs/start/quick-start.md#status"));
 
-  await one.run(docBlock("docs/start/quick-start.md#switchover"));
-  await one.retry(HEALTHY);
+    assertMatch(status, /node3.* {2}streaming/);
+  });
 
-  await two.run(docBlock("docs/start/quick-start.md#kill"));
-  assertMatch(await one.run(LOGIN + docBlock("docs/start/quick-start.md#after")), /world[^]*DOWNTIME/);
-  await one.retry(HEALTHY);
+  await step(t, "the first user can write", async () => {
+    await one.run(FIRST_WRITE);
+  });
+
+  await step(t, "the cluster is healthy after a switchover to node2", async () => {
+    await one.run(docBlock("docs/start/quick-start.md#switchover"));
+
+    await one.retry(HEALTHY);
+  });
+
+  await step(t, "the row survives a crash of the primary, whose downtime the history shows", async () => {
+    // This kills the postmaster.
+    await two.run(docBlock("docs/start/quick-start.md#kill"));
+
+    // This reads the table, and runs `ctl history`.
+    const output = await one.run(SET_LOGIN + docBlock("docs/start/quick-start.md#after"));
+
+    assertMatch(output, /world[^]*DOWNTIME/);
+    await one.retry(HEALTHY);
+  });
 }
 
-async function runSqlExamples([one]: Machines): Promise<void> {
-  const psql = "sudo -u postgres psql -h /var/lib/pgraft/run -v ON_ERROR_STOP=1";
-  const output = await one.run(`${psql} <<'SQL'\n${docBlock("docs/reference/sql.md#overview")}SQL`);
-  assertMatch(output, /primary[^]*\(3 rows\)[^]*pgraft_get_term/);
-  assertMatch(await one.run(docBlock("docs/reference/sql.md#first-key")), /^ blue$/m);
+async function testSqlExamples(t: Deno.TestContext, [one]: Machines): Promise<void> {
+  await step(t, "SQL lists the three nodes and the Raft state", async () => {
+    const psql = "sudo -u postgres psql -h /var/lib/pgraft/run -v ON_ERROR_STOP=1";
+    // These query the view pgraft.cluster_overview, and call pgraft_get_term() among others.
+    const queries = docBlock("docs/reference/sql.md#overview");
+
+    const output = await one.run(`${psql} <<'SQL'\n${queries}SQL`);
+
+    assertMatch(output, /primary[^]*\(3 rows\)[^]*pgraft_get_term/);
+  });
+
+  await step(t, "SQL reads a key that ctl has written", async () => {
+    // This stores "blue" with `ctl kv put`, and selects it with pgraft_kv_get().
+    const output = await one.run(docBlock("docs/reference/sql.md#first-key"));
+
+    assertMatch(output, /^ blue$/m);
+  });
 }
 
-async function connect([one]: Machines): Promise<void> {
-  await one.run(LOGIN + docBlock("docs/operate/router.md#connect"));
-  await one.run(docBlock("docs/operate/processes.md#psql"));
-  await one.run(docBlock("docs/runbooks/rotate-credentials.md#rotate-secret"));
-  await one.run(docBlock("docs/operate/security.md#tokens"));
-  await one.retry(HEALTHY);
-  await one.run(`umask 077; pgraft ctl token create admin --permission administer > admin.token
-    ${docBlock("docs/operate/security.md#https")}`);
+async function testAccess(t: Deno.TestContext, [one]: Machines): Promise<void> {
+  await step(t, "psql connects with a string that lists all nodes", async () => {
+    await one.run(SET_LOGIN + docBlock("docs/operate/router.md#connect"));
+  });
+
+  await step(t, "psql connects to the local socket", async () => {
+    await one.run(docBlock("docs/operate/processes.md#psql"));
+  });
+
+  await step(t, "the cluster secret can be rotated", async () => {
+    await one.run(docBlock("docs/runbooks/rotate-credentials.md#rotate-secret"));
+  });
+
+  await step(t, "an operator's token can request a switchover", async () => {
+    // This creates the token, switches over with it, and revokes it.
+    await one.run(docBlock("docs/operate/security.md#tokens"));
+
+    await one.retry(HEALTHY);
+  });
+
+  await step(t, "ctl reads the status over HTTPS with a token", async () => {
+    await one.run("umask 077; pgraft ctl token create admin --permission administer > admin.token");
+
+    await one.run(docBlock("docs/operate/security.md#https"));
+  });
 }
 
 Deno.test(
   `the guides work on a cluster created by init (${MACHINES_NEED})`,
   { ignore: !canMakeNetworks() },
-  (t) =>
-    withMachines(async (network) => {
+  async (t) => {
+    await withMachines(async (network) => {
       const machines = await setUp(network);
+      const [one] = machines;
 
-      const passed = [
-        await t.step("the quick start keeps its row through a switchover and a crash", () => getStarted(machines)),
-        await t.step("the SQL and key-value examples work", () => runSqlExamples(machines)),
-        await t.step(
-          "the ctl commands work on a node",
-          (t) => followGuides(t, { prefix: "node", run: machines[0].run }),
-        ),
-        await t.step("the examples for logins, secrets and tokens work", () => connect(machines)),
-      ];
-
-      // Only an error of the whole test shows the nodes' logs.
-      assert(passed.every(Boolean), "A step has failed");
-    }),
+      await testQuickStart(t, machines);
+      await testSqlExamples(t, machines);
+      // These steps are shared with the Docker tests, whose nodes have another prefix in their names.
+      await step(
+        t,
+        "the guides' ctl commands work on a node",
+        (t) => followGuides(t, { prefix: "node", run: one.run }),
+      );
+      await testAccess(t, machines);
+    });
+  },
 );

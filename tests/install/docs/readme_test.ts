@@ -4,7 +4,11 @@ import { runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("the README's demo command fails over without losing a row", async () => {
-  // --check makes the demo run unattended, and report its result.
+  // The block is `deno task demo`, which kills the primary of a local cluster while a client writes. With --check it
+  // runs unattended, and prints a report.
   const script = docBlock("README.md#demo", { demo: "demo --check" });
-  assertMatch(await runTool(["sh", "-ec", script], { cwd: REPOSITORY_ROOT }), /acknowledged rows lost +0\n/);
+
+  const report = await runTool(["sh", "-ec", script], { cwd: REPOSITORY_ROOT });
+
+  assertMatch(report, /acknowledged rows lost +0\n/);
 });
