@@ -1,3 +1,9 @@
+/**
+ * Tests the bundled program as if `deno compile` had made a binary of it. The compiler can't always download its
+ * runtime, so the real binary is left to the release workflow. The steps share one bundle, because building it is slow.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { BUNDLE_FLAGS } from "../../base/mod.ts";
@@ -6,7 +12,10 @@ import { stageText, stagingFolder } from "../../deploy/packaging/tools.ts";
 import { imitateRuntime } from "../kits/nodes/mod.ts";
 import { runTool, tryTool } from "../kits/programs.ts";
 
-/** Writes a script that behaves as a binary would: it takes none of Deno's arguments. */
+/**
+ * Writes a script that behaves as a binary would, and returns its path. It takes none of Deno's arguments, and a
+ * preloaded module makes `Deno.build` report a standalone program with the properties in `build`.
+ */
 async function imitateBinary(folder: string, build: Partial<typeof Deno.build>): Promise<string> {
   const binary = join(folder, "pgraft");
   const preload = join(folder, "imitation.js");
@@ -18,26 +27,41 @@ async function imitateBinary(folder: string, build: Partial<typeof Deno.build>):
   return binary;
 }
 
-// The compiler can't always download its runtime, so the real binary is left to the release workflow.
+const LINUX_ONLY_COMMANDS = {
+  "pgraft serve": ["serve"],
+  "pgraft demo": ["demo"],
+  "the daemon under its other name, ramd": ["--program-name=ramd"],
+};
+
 Deno.test("the bundle, run as if it were a compiled binary", async (t) => {
   await using folder = await stagingFolder();
   await bundleProgram(folder.path);
   await Deno.copyFile(Deno.execPath(), join(folder.path, "runtime"));
-  const binary = await imitateBinary(folder.path, {});
 
-  await t.step("runs the demo, whose nodes drop root and fail over", async () => {
+  await t.step("runs the demo on Linux", async () => {
+    const binary = await imitateBinary(folder.path, {});
+
+    // The demo starts nodes, which drop root, and fails over. With --check it runs unattended, and fails on any error.
     await runTool([binary, "demo", "--check"]);
   });
 
-  await t.step("offers only ctl on macOS", async () => {
-    await imitateBinary(folder.path, { os: "darwin" });
-    for (const args of [["serve"], ["demo"], ["--program-name=ramd"]]) {
-      const { code, stderr } = await tryTool([binary, ...args]);
+  const macBinary = await imitateBinary(folder.path, { os: "darwin" });
+
+  for (const [name, args] of Object.entries(LINUX_ONLY_COMMANDS)) {
+    await t.step(`on macOS refuses to run ${name}`, async () => {
+      const { code, stderr } = await tryTool([macBinary, ...args]);
+
       assertMatch(stderr, /requires Linux; only pgraft ctl runs on this platform/);
       assertEquals(code, 1);
-    }
+    });
+  }
 
-    await runTool([binary, "ctl", "sql", "functions", "files", folder.path]);
-    await runTool([binary, "completions", "zsh"]);
+  await t.step("on macOS runs pgraft ctl", async () => {
+    // This command needs no cluster: it writes the SQL extension's files into a folder.
+    await runTool([macBinary, "ctl", "sql", "functions", "files", folder.path]);
+  });
+
+  await t.step("on macOS prints shell completions", async () => {
+    await runTool([macBinary, "completions", "zsh"]);
   });
 });

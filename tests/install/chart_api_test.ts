@@ -1,18 +1,23 @@
 /**
  * Tests the Helm chart against a real API server and scheduler. The machines are fake: pods are scheduled, but never
- * run.
+ * run. A "server" is a pod of the chart's StatefulSet, of which there are three by default. The release is always
+ * called `db`. `docBlock()` returns a code block of the documentation, with its example values replaced.
+ *
+ * Each scenario has its own namespace and machines. Its steps run in order, and build on each other.
  *
  * @module
  */
-import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import { containerTest } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
 import { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kubernetes.ts";
 
 const TIMEOUT_MS = 120_000;
+const POLLING = { timeoutMs: TIMEOUT_MS, longestPauseMs: 1000 };
 const SERVERS = "-l app.kubernetes.io/component=node";
-const SIZES = "kubectl get pvc --no-headers -o custom-columns=:.spec.resources.requests.storage | xargs";
+/** Stands for the zone of a server that a topology spread constraint keeps pending. */
+const PENDING = "pending";
 
 interface Pod {
   readonly metadata: { readonly name: string; readonly labels: Record<string, string>; readonly annotations?: unknown };
@@ -20,7 +25,18 @@ interface Pod {
   readonly status: { readonly conditions?: readonly { readonly message?: string }[] };
 }
 
-/** A namespace with the guide's `values.yaml`. Its pods go only to its own machines, which are all tainted. */
+/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
+async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
+  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
+}
+
+/** Returns the zone of a pod's machine, or why it has none. */
+function zoneOf({ spec, status }: Pod): string {
+  if (spec.nodeName) return /([a-z])\d$/.exec(spec.nodeName)?.[1] ?? spec.nodeName;
+  return status.conditions?.[0]?.message?.includes("topology spread") ? PENDING : "unscheduled";
+}
+
+/** A namespace with its own `values.yaml`. Its pods go only to its own machines, which are all tainted. */
 class Namespace {
   constructor(readonly kube: Kubernetes, readonly name: string) {}
 
@@ -32,6 +48,7 @@ class Namespace {
     return namespace;
   }
 
+  /** Runs a script whose kubectl and helm use this namespace. */
   run(script: string): Promise<string> {
     return this.kube.run(`cd; export HELM_NAMESPACE=${this.name}
       kubectl() { command kubectl -n ${this.name} "$@"; }
@@ -46,7 +63,7 @@ class Namespace {
     return this.run(`helm ${verb} db deploy/chart -f values.yaml --timeout ${TIMEOUT_MS}ms ${flags}`);
   }
 
-  /** The first letter of a machine's name is its zone. */
+  /** A machine's name is its zone and a number, as in `a1`. */
   async addMachines(machines: readonly string[]): Promise<void> {
     const items = machines.map((machine) => {
       const name = `${this.name}-${machine}`;
@@ -69,79 +86,125 @@ class Namespace {
     return JSON.parse(await this.run(`kubectl get pods ${selector} -o json`)).items;
   }
 
-  /** Waits until the servers are in these zones: one sorted letter each, or "-" if the spread keeps one pending. */
-  async untilPlaced(expected: string): Promise<void> {
-    const zoneOf = ({ spec, status }: Pod): string =>
-      spec.nodeName?.at(-2) ?? (status.conditions?.[0]?.message?.includes("topology spread") ? "-" : "?");
+  /** Waits until the servers are in these zones, in any order. */
+  async untilServersAreIn(zones: readonly string[]): Promise<void> {
     await until(async () => {
       const pods = await this.pods(SERVERS);
       const pending = pods.filter(({ spec }) => !spec.nodeName).map(({ status }) => status);
-      assertEquals(pods.map(zoneOf).sort().join(""), expected, `pending: ${JSON.stringify(pending)}`);
+      assertEquals(pods.map(zoneOf).toSorted(), zones.toSorted(), `pending: ${JSON.stringify(pending)}`);
       return true;
-    }, { what: `the servers are in ${expected}`, timeoutMs: TIMEOUT_MS, longestPauseMs: 1000 });
+    }, { what: `the servers are in ${zones}`, ...POLLING });
+  }
+
+  /** Asserts that a Helm command fails with `message`, and leaves `object` unchanged. */
+  async assertRefused(
+    helm: () => Promise<string>,
+    { object, message }: { object: string; message: string },
+  ): Promise<void> {
+    const readObject = `kubectl get ${object} -o 'jsonpath={.metadata.uid} {.data}'`;
+    const before = await this.run(readObject);
+    await assertRejects(helm, Error, message);
+    assertEquals(await this.run(readObject), before);
   }
 }
 
-async function refuseTakenNames(kube: Kubernetes): Promise<void> {
-  const namespace = await Namespace.create(kube, "names", ["a1"]);
-  const secret = (name: string): string => `kubectl create secret generic ${name} --from-literal=password=theirs`;
-  const label = (name: string, release: string): string =>
-    `kubectl label secret ${name} app.kubernetes.io/{name=pgraft,instance=${release},component=secret} --overwrite`;
-  const claim = (name: string): string =>
-    `echo '---\n{ apiVersion: v1, kind: PersistentVolumeClaim, metadata: { name: ${name} }, spec: { storageClassName: "",
+function createSecret(name: string): string {
+  return `kubectl create secret generic ${name} --from-literal=password=theirs`;
+}
+
+/** Returns the command that gives a Secret the labels by which a release knows its own. */
+function labelSecret(name: string, { release }: { release: string }): string {
+  return `kubectl label secret ${name} app.kubernetes.io/{name=pgraft,instance=${release},component=secret} --overwrite`;
+}
+
+function createClaim(name: string): string {
+  return `echo '---\n{ apiVersion: v1, kind: PersistentVolumeClaim, metadata: { name: ${name} }, spec: { storageClassName: "",
       accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Gi } } } }' | kubectl create -f -`;
+}
 
-  /** Asserts that Helm fails with `message`, and leaves the object unchanged. */
-  const refuses = async (verb: "install" | "upgrade", object: string, message: string, flags = ""): Promise<void> => {
-    const version = `kubectl get ${object} -o 'jsonpath={.metadata.uid} {.data}'`;
-    const before = await namespace.run(version);
-    await assertRejects(() => namespace.helm(verb, flags), Error, message);
-    assertEquals(await namespace.run(version), before);
-  };
+/** Somebody else's objects under names that the chart needs, and a part of the chart's complaint. */
+const FOREIGN_OBJECTS = [
+  { object: "secret/db-tls", create: createSecret("db-tls"), message: "tls.secretName" },
+  {
+    object: "secret/db-app",
+    create: `${createSecret("db-app")}; ${labelSecret("db-app", { release: "other" })}`,
+    message: "users.app.passwordSecret",
+  },
+  { object: "secret/db-cluster", create: createSecret("db-cluster"), message: "has no key" },
+  { object: "job/db-apply", create: "kubectl create job db-apply --image=theirs", message: "The Job db-apply exists" },
+  {
+    object: "job/db-shrink",
+    create: "kubectl create job db-shrink --image=theirs",
+    message: "The Job db-shrink exists",
+  },
+  { object: "pvc/data-db-0", create: createClaim("data-db-0"), message: "Claim data-db-0 exists" },
+  { object: "pvc/wal-db-2", create: createClaim("wal-db-2"), message: "Claim wal-db-2 exists" },
+];
 
-  for (
-    const [object, create, message] of [
-      ["secret/db-tls", secret("db-tls"), "tls.secretName"],
-      ["secret/db-app", `${secret("db-app")}; ${label("db-app", "other")}`, "users.app.passwordSecret"],
-      ["secret/db-cluster", secret("db-cluster"), "has no key"],
-      ["job/db-apply", "kubectl create job db-apply --image=theirs", "The Job db-apply exists"],
-      ["job/db-shrink", "kubectl create job db-shrink --image=theirs", "The Job db-shrink exists"],
-      ["pvc/data-db-0", claim("data-db-0"), "Claim data-db-0 exists"],
-      ["pvc/wal-db-2", claim("wal-db-2"), "Claim wal-db-2 exists"],
-    ] as const
-  ) {
-    await namespace.run(create);
-    await refuses("install", object, message, "--set storage.wal.size=1Gi");
-    await namespace.run(`kubectl delete ${object}`);
+async function testForeignObjects(t: Deno.TestContext, kube: Kubernetes): Promise<void> {
+  const namespace = await Namespace.create(kube, "names", ["a1"]);
+  const installWithWalVolumes = (): Promise<string> => namespace.helm("install", "--set storage.wal.size=1Gi");
+  const upgradeToGeneratedTls = (): Promise<string> => namespace.helm("upgrade", "--set tls.secretName=");
+
+  for (const { object, create, message } of FOREIGN_OBJECTS) {
+    await step(t, `an installation does not take over ${object}`, async () => {
+      await namespace.run(create);
+
+      await namespace.assertRefused(installWithWalVolumes, { object, message });
+
+      await namespace.run(`kubectl delete ${object}`);
+    });
   }
-  assertEquals(await namespace.run("kubectl get secrets -o name"), "");
 
-  // An upgrade checks the names that it newly needs.
-  await namespace.run(`${secret("db-tls")}; ${secret("db-shop")}`);
+  await step(t, "the refused installations have left no Secret", async () => {
+    assertEquals(await namespace.run("kubectl get secrets -o name"), "");
+  });
+
+  // This installation only reads db-tls, and has no use for db-shop yet.
+  await namespace.run(`${createSecret("db-tls")}; ${createSecret("db-shop")}`);
   await namespace.addValues("tls: { secretName: db-tls }");
   await namespace.helm("install");
-  await refuses("upgrade", "secret/db-tls", "tls.secretName", "--set tls.secretName=");
-  await namespace.addValues("users: { shop: { database: app } }");
-  await refuses("upgrade", "secret/db-shop", "users.shop.passwordSecret");
 
-  // The release's labels hand a Secret over to the chart, with its password.
-  await namespace.run(label("db-shop", "db"));
-  await namespace.helm("upgrade");
-  assertStringIncludes(
-    await namespace.run("kubectl get secret db-shop -o 'jsonpath={.data.uri}' | base64 -d"),
-    ":theirs@",
-  );
-  await namespace.run(docBlock("docs/start/kubernetes.md#uninstall"));
-  await namespace.helm("install");
+  await step(t, "an upgrade does not overwrite a TLS Secret with a generated one", async () => {
+    await namespace.assertRefused(upgradeToGeneratedTls, { object: "secret/db-tls", message: "tls.secretName" });
+  });
 
-  await namespace.run(`${label("db-tls", "db")}; kubectl annotate secret db-tls cert-manager.io/certificate-name=web`);
-  await refuses("upgrade", "secret/db-tls", "belongs to the Certificate web", "--set tls.secretName=");
+  await step(t, "an upgrade does not take over the Secret that a new user needs", async () => {
+    await namespace.addValues("users: { shop: { database: app } }");
+
+    const upgrade = (): Promise<string> => namespace.helm("upgrade");
+
+    await namespace.assertRefused(upgrade, { object: "secret/db-shop", message: "users.shop.passwordSecret" });
+  });
+
+  await step(t, "the release's labels hand a Secret over to the chart, with its password", async () => {
+    await namespace.run(labelSecret("db-shop", { release: "db" }));
+
+    await namespace.helm("upgrade");
+
+    const uri = await namespace.run("kubectl get secret db-shop -o 'jsonpath={.data.uri}' | base64 -d");
+    assertStringIncludes(uri, ":theirs@");
+  });
+
+  await step(t, "an installation accepts what helm uninstall has left", async () => {
+    await namespace.run(docBlock("docs/start/kubernetes.md#uninstall"));
+
+    await namespace.helm("install");
+  });
+
+  await step(t, "an upgrade does not take over a Secret of cert-manager, even with the release's labels", async () => {
+    await namespace.run(labelSecret("db-tls", { release: "db" }));
+    await namespace.run("kubectl annotate secret db-tls cert-manager.io/certificate-name=web");
+
+    await namespace.assertRefused(upgradeToGeneratedTls, {
+      object: "secret/db-tls",
+      message: "belongs to the Certificate web",
+    });
+  });
 }
 
-async function scheduleAllPods(kube: Kubernetes): Promise<void> {
-  const namespace = await Namespace.create(kube, "tainted", ["a1", "b1", "c1", "d1"]);
-  await namespace.run("kubectl create priorityclass high --value=1000");
-  await namespace.addValues(`pgbouncer: { enabled: true }
+/** These keep all pods out of zone d, and the servers on different machines. */
+const SCHEDULING_VALUES = `pgbouncer: { enabled: true }
 priorityClassName: high
 podLabels: { team: shop }
 podAnnotations: { note: kept }
@@ -151,106 +214,175 @@ affinity:
       nodeSelectorTerms: [{ matchExpressions: [{ key: topology.kubernetes.io/zone, operator: NotIn, values: [d] }] }]
   podAntiAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
-      - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app.kubernetes.io/component: node } } }`);
+      - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app.kubernetes.io/component: node } } }`;
 
+async function testSchedulingValues(t: Deno.TestContext, kube: Kubernetes): Promise<void> {
+  const namespace = await Namespace.create(kube, "tainted", ["a1", "b1", "c1", "d1"]);
+  await namespace.run("kubectl create priorityclass high --value=1000");
+  await namespace.addValues(SCHEDULING_VALUES);
   await namespace.helm("install");
-  await namespace.untilPlaced("abc");
+  await namespace.untilServersAreIn(["a", "b", "c"]);
+  // An upgrade adds the second job.
   await namespace.helm("upgrade");
   await namespace.run(`kubectl wait --for=condition=PodScheduled pods --all --timeout=${TIMEOUT_MS}ms`);
-
   const pods = await namespace.pods();
-  // Three servers, and two each of routers, poolers and jobs.
-  assertEquals(pods.length, 3 + 2 + 2 + 2);
-  for (const { metadata, spec } of pods) {
-    assertEquals(
-      [/^tainted-[abc]/.test(spec.nodeName ?? ""), spec.priorityClassName, metadata.labels.team, metadata.annotations],
-      [true, "high", "shop", { note: "kept" }],
-      metadata.name,
-    );
-  }
+
+  await t.step("three servers, two routers, two poolers and two jobs are scheduled", () => {
+    assertEquals(pods.length, 3 + 2 + 2 + 2);
+  });
+
+  await t.step("every pod follows the node affinity", () => {
+    for (const { metadata, spec } of pods) assertMatch(spec.nodeName ?? "", /^tainted-[abc]/, metadata.name);
+  });
+
+  await t.step("every pod has the priority class, the labels and the annotations", () => {
+    for (const { metadata, spec } of pods) {
+      assertEquals(spec.priorityClassName, "high", metadata.name);
+      assertEquals(metadata.labels.team, "shop", metadata.name);
+      assertEquals(metadata.annotations, { note: "kept" }, metadata.name);
+    }
+  });
 }
 
-async function spreadOverMachines(kube: Kubernetes): Promise<void> {
+/** Each zone has one machine here. */
+async function testSpreadOverMachines(t: Deno.TestContext, kube: Kubernetes): Promise<void> {
   const namespace = await Namespace.create(kube, "machines", ["a1", "b1"]);
-  await namespace.helm("install");
-  await namespace.untilPlaced("-ab");
 
-  await namespace.addMachines(["c1"]);
-  await namespace.untilPlaced("abc");
+  await step(t, "a server stays pending rather than share a machine", async () => {
+    await namespace.helm("install");
 
-  // A drained server stays pending, unless the spread is only preferred.
-  await namespace.run(
-    `kubectl cordon machines-c1; kubectl delete pod --force --field-selector spec.nodeName=machines-c1`,
-  );
-  await namespace.untilPlaced("-ab");
-  await namespace.helm("upgrade", "--set spread.machines=prefer");
-  await namespace.run(`kubectl cordon machines-b1; kubectl delete pod --force ${SERVERS}`);
-  await namespace.untilPlaced("aaa");
+    await namespace.untilServersAreIn(["a", "b", PENDING]);
+  });
+
+  await step(t, "the pending server goes to a new machine", async () => {
+    await namespace.addMachines(["c1"]);
+
+    await namespace.untilServersAreIn(["a", "b", "c"]);
+  });
+
+  await step(t, "the server of a drained machine stays pending", async () => {
+    await namespace.run(
+      "kubectl cordon machines-c1; kubectl delete pod --force --field-selector spec.nodeName=machines-c1",
+    );
+
+    await namespace.untilServersAreIn(["a", "b", PENDING]);
+  });
+
+  await step(t, "servers share the last machine if the spread is only preferred", async () => {
+    await namespace.helm("upgrade", "--set spread.machines=prefer");
+
+    await namespace.run(`kubectl cordon machines-b1; kubectl delete pod --force ${SERVERS}`);
+
+    await namespace.untilServersAreIn(["a", "a", "a"]);
+  });
 }
 
-async function spreadOverZones(kube: Kubernetes): Promise<void> {
+async function testSpreadOverZones(t: Deno.TestContext, kube: Kubernetes): Promise<void> {
   const namespace = await Namespace.create(kube, "zones", ["a1", "a2", "a3", "b1", "b2", "b3"]);
-  await namespace.helm("install", "--set spread.zones=require,replicas=5");
-  await namespace.untilPlaced("-aabb");
 
-  // A server comes back to its zone, although another zone has none.
-  const machine = (await namespace.pods(SERVERS)).find(({ spec }) => spec.nodeName)?.spec.nodeName;
-  await namespace.run(`kubectl delete pod --force ${SERVERS} --field-selector spec.nodeName=${machine}`);
-  await namespace.untilPlaced("-aabb");
+  await step(t, "a fifth server stays pending rather than give one zone a quorum", async () => {
+    await namespace.helm("install", "--set spread.zones=require,replicas=5");
 
-  await namespace.addMachines(["c1"]);
-  await namespace.untilPlaced("aabbc");
+    await namespace.untilServersAreIn(["a", "a", "b", "b", PENDING]);
+  });
+
+  await step(t, "a deleted server's place is filled again, although a third zone is still missing", async () => {
+    const servers = await namespace.pods(SERVERS);
+    const machine = servers.find(({ spec }) => spec.nodeName)?.spec.nodeName;
+
+    await namespace.run(`kubectl delete pod --force ${SERVERS} --field-selector spec.nodeName=${machine}`);
+
+    await namespace.untilServersAreIn(["a", "a", "b", "b", PENDING]);
+  });
+
+  await step(t, "the pending server goes to a new zone", async () => {
+    await namespace.addMachines(["c1"]);
+
+    await namespace.untilServersAreIn(["a", "a", "b", "b", "c"]);
+  });
 }
 
-async function growVolumes(kube: Kubernetes): Promise<void> {
+/** Each server begins with a data volume of 10Gi and a WAL volume of 1Gi, which grow to 20Gi and 2Gi. */
+async function testGrowingVolumes(t: Deno.TestContext, kube: Kubernetes): Promise<void> {
   const namespace = await Namespace.create(kube, "volumes", ["a1", "b1", "c1"]);
   await namespace.addValues("storage: { wal: { size: 1024Mi } }");
   await namespace.helm("install");
-  await namespace.untilPlaced("abc");
-  const identities = `kubectl get pods ${SERVERS} -o custom-columns=:.metadata.uid,:.metadata.deletionTimestamp`;
-  const before = await namespace.run(identities);
+  await namespace.untilServersAreIn(["a", "b", "c"]);
+  const listServerIds = `kubectl get pods ${SERVERS} -o custom-columns=:.metadata.uid,:.metadata.deletionTimestamp`;
+  const originalServerIds = await namespace.run(listServerIds);
 
-  // The claim templates are immutable, so the chart refuses changes to them.
-  for (const value of ["size=20Gi", "wal.size=2Gi", "storageClass=fast"]) {
-    await assertRejects(() => namespace.helm("upgrade", `--set storage.${value}`), Error, "Grow the volumes");
-  }
-  await assertRejects(() => namespace.helm("upgrade", "--set storage.wal.size="), Error, "set storage.wal.size back");
-
-  await namespace.run(docBlock("docs/start/kubernetes.md#grow-claims"));
-  assertStringIncludes(await namespace.helm("upgrade"), "data-db-2 has 20Gi, but a new one would get 10Gi");
-  await namespace.run(docBlock("docs/start/kubernetes.md#grow-claims", { "/data-": "/wal-", "20Gi": "2Gi" }));
-  await namespace.addValues(`${docBlock("docs/start/kubernetes.md#size")}  wal: { size: 2Gi }`);
-  assertEquals((await namespace.run(docBlock("docs/start/kubernetes.md#grow-statefulset"))).match(/The claim.*/), null);
-  await namespace.run(
-    `kubectl wait statefulset/db --for='jsonpath={.status.updatedReplicas}=3' --timeout=${TIMEOUT_MS}ms`,
-  );
-  assertEquals(await namespace.run(identities), before);
-
-  // A lost volume is recreated with the new size.
-  const oldClaims = await namespace.run("kubectl get pvc data-db-1 wal-db-1 -o 'jsonpath={.items[*].metadata.uid}'");
-  // No kubelet confirms that the pod has stopped.
-  await namespace.run(
-    docBlock("docs/runbooks/replace-node.md#lost-volume", { "pod/db-1": "pvc/wal-db-1 pod/db-1 --force" }),
-  );
-  await until(async () => {
-    const claims = await namespace.run("kubectl get pvc -o 'jsonpath={.items[*].metadata.uid}'");
-    return oldClaims.split(" ").every((uid) => !claims.includes(uid)) || null;
-  }, { what: "the old claims are deleted", timeoutMs: TIMEOUT_MS, longestPauseMs: 1000 });
-  await until(async () => await namespace.run(SIZES) === "20Gi 20Gi 20Gi 2Gi 2Gi 2Gi" || null, {
-    what: "the new claims have the new sizes",
-    timeoutMs: TIMEOUT_MS,
-    longestPauseMs: 1000,
+  await step(t, "an upgrade refuses to change the claim templates, which are immutable", async () => {
+    for (const value of ["size=20Gi", "wal.size=2Gi", "storageClass=fast"]) {
+      await assertRejects(() => namespace.helm("upgrade", `--set storage.${value}`), Error, "Grow the volumes");
+    }
   });
 
-  await assertRejects(() => namespace.run("helm rollback db 1"), Error, "Forbidden");
-  await namespace.helm("upgrade");
+  await step(t, "an upgrade refuses to remove the WAL volumes", async () => {
+    await assertRejects(() => namespace.helm("upgrade", "--set storage.wal.size="), Error, "set storage.wal.size back");
+  });
+
+  await step(t, "an upgrade points out claims that have outgrown their template", async () => {
+    // This patches the data claims to 20Gi.
+    await namespace.run(docBlock("docs/start/kubernetes.md#grow-claims"));
+
+    const notes = await namespace.helm("upgrade");
+
+    assertStringIncludes(notes, "data-db-2 has 20Gi, but a new one would get 10Gi");
+  });
+
+  await step(t, "recreating the StatefulSet brings the templates up to date", async () => {
+    await namespace.run(docBlock("docs/start/kubernetes.md#grow-claims", { "/data-": "/wal-", "20Gi": "2Gi" }));
+    // This block is the YAML for `storage.size: 20Gi`.
+    await namespace.addValues(`${docBlock("docs/start/kubernetes.md#size")}  wal: { size: 2Gi }`);
+
+    // This deletes the StatefulSet without its pods, and upgrades the release.
+    const notes = await namespace.run(docBlock("docs/start/kubernetes.md#grow-statefulset"));
+
+    assertNotMatch(notes, /The claim/);
+  });
+
+  await step(t, "no server has been restarted", async () => {
+    await namespace.run(
+      `kubectl wait statefulset/db --for='jsonpath={.status.updatedReplicas}=3' --timeout=${TIMEOUT_MS}ms`,
+    );
+
+    assertEquals(await namespace.run(listServerIds), originalServerIds);
+  });
+
+  await step(t, "a server's lost volumes are recreated at the new sizes", async () => {
+    const lostIds = await namespace.run("kubectl get pvc data-db-1 wal-db-1 -o 'jsonpath={.items[*].metadata.uid}'");
+
+    // This deletes db-1 and its claims. It needs --force here, because no kubelet confirms that the pod has stopped.
+    await namespace.run(
+      docBlock("docs/runbooks/replace-node.md#lost-volume", { "pod/db-1": "pvc/wal-db-1 pod/db-1 --force" }),
+    );
+
+    await until(async () => {
+      const claimIds = await namespace.run("kubectl get pvc -o 'jsonpath={.items[*].metadata.uid}'");
+      return lostIds.split(" ").every((id) => !claimIds.includes(id)) || null;
+    }, { what: "the old claims are deleted", ...POLLING });
+    const listSizes = "kubectl get pvc --no-headers -o custom-columns=:.spec.resources.requests.storage | xargs";
+    await until(async () => await namespace.run(listSizes) === "20Gi 20Gi 20Gi 2Gi 2Gi 2Gi" || null, {
+      what: "the new claims have the new sizes",
+      ...POLLING,
+    });
+  });
+
+  await step(t, "Kubernetes forbids a rollback to the first revision, which has the old sizes", async () => {
+    await assertRejects(() => namespace.run("helm rollback db 1"), Error, "Forbidden");
+  });
+
+  await step(t, "an upgrade works after that failed rollback", async () => {
+    await namespace.helm("upgrade");
+  });
 }
 
 containerTest("the Helm chart, with Kubernetes' API server and scheduler", KUBERNETES_PROGRAMS, async (t) => {
   await using kube = await startKubernetes({ hasKubelets: false });
-  await t.step("takes over no Secret, job or claim that it does not own", () => refuseTakenNames(kube));
-  await t.step("applies the scheduling values to routers, poolers and jobs too", () => scheduleAllPods(kube));
-  await t.step("never puts two servers on one machine, even while one is drained", () => spreadOverMachines(kube));
-  await t.step("puts fewer than half of the servers in each zone, if required", () => spreadOverZones(kube));
-  await t.step("grows volumes without a restart, and recreates a lost one at the new size", () => growVolumes(kube));
+
+  await t.step("objects that it does not own", (t) => testForeignObjects(t, kube));
+  await t.step("scheduling values", (t) => testSchedulingValues(t, kube));
+  await t.step("the spread over machines", (t) => testSpreadOverMachines(t, kube));
+  await t.step("a required spread over zones", (t) => testSpreadOverZones(t, kube));
+  await t.step("growing volumes", (t) => testGrowingVolumes(t, kube));
 });

@@ -1,5 +1,10 @@
 /**
- * Follows docs/start/docker.md with the project's compose.yaml.
+ * Follows docs/start/docker.md with the project's compose.yaml. Its nodes are the services pg1 to pg3, and its service
+ * `router` gives clients one address that leads to the primary. `docBlock()` returns a code block of the documentation,
+ * with its example values replaced.
+ *
+ * The steps of a test share its cluster, and run in order. A "ledger" is a client that keeps inserting numbered rows,
+ * and remembers which were acknowledged.
  *
  * @module
  */
@@ -20,167 +25,233 @@ import {
 } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
-import type { WireAddress } from "../kits/postgres/mod.ts";
+import type { Ledger } from "../kits/postgres/mod.ts";
 import { openTestSession, OVER_TLS } from "../kits/postgres/session_kit.ts";
 import { followGuides } from "./docs/guides.ts";
 
 const SCRIPT_TIMEOUT = "240s";
+/** So many newly acknowledged rows show that the ledger can write. */
+const SOME_ROWS = 20;
 
-function nodesOf({ container }: DockerShell): TestContainer[] {
-  return [1, 2, 3].map((id) => container(`pg${id}`));
+/** The superuser's login at the router. */
+interface Login {
+  readonly host: string;
+  readonly port: number;
+  readonly password: string;
 }
 
-async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddress & { password: string }> {
+interface Fixture {
+  readonly shell: DockerShell;
+  readonly login: Login;
+  readonly ledger: Ledger;
+}
+
+function nodesOf({ container }: DockerShell): TestContainer[] {
+  return ["pg1", "pg2", "pg3"].map(container);
+}
+
+/** Waits until all nodes are ready, and returns the primary's service name. */
+async function untilNodesServe(shell: DockerShell): Promise<string> {
+  const nodes = nodesOf(shell);
+  const primary = await untilContainersServe(nodes);
+  return `pg${nodes.indexOf(primary) + 1}`;
+}
+
+/** Writes random secrets into .env. */
+async function writeSecrets(shell: DockerShell, port: number): Promise<Login> {
   await shell.run(docBlock("docs/start/docker.md#secrets"));
   return { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
+}
+
+/** Asserts that `output` has a sign-in link to the web UI on the published port, which grants `permission`. */
+async function assertSignInLink(output: string, expected: { uiPort: number; permission: string }): Promise<void> {
+  const { uiPort, permission } = expected;
+  const callApi = async (method: string, path: string, bearer?: string): Promise<Record<string, string>> => {
+    const headers = { authorization: `Bearer ${bearer}` };
+    const response = await fetch(`http://127.0.0.1:${uiPort}/v1/${path}`, { method, headers });
+    return await response.json();
+  };
+
+  const link = /(?<url>http\S*)#link=(?<secret>\S*)/.exec(output)?.groups;
+  assertEquals(link?.url, `http://localhost:${uiPort}/ui`);
+
+  const { token } = await callApi("POST", "ui/session", link?.secret);
+  await until(async () => {
+    const overview = await callApi("GET", "overview", token);
+    return overview.permission === permission || null;
+  }, { what: `the token can ${permission}` });
+}
+
+/** Runs a query with psql in pg2, which verifies the certificate of `host` against the project's file ca.crt. */
+function queryWithVerifiedTls(shell: DockerShell, host: string, sql: string): Promise<string> {
+  const dsn = `host=${host} port=7432 sslmode=verify-full sslrootcert=/tmp/ca.crt`;
+  const psql = `PGPASSWORD=$POSTGRES_PASSWORD psql "${dsn}" -Atc "${sql}"`;
+  return shell.run(`docker compose exec -T pg2 sh -c 'cat > /tmp/ca.crt; ${psql}' < ca.crt`);
+}
+
+/** Waits until there is a base backup, and the WAL archive includes everything up to now. */
+async function untilBackedUp(shell: DockerShell): Promise<void> {
+  const nowMs = Date.now();
+  await untilInContainers(nodesOf(shell), "the archive has the present", async () => {
+    const listed = await shell.run("docker compose exec pg1 pgraft ctl backup list --json");
+    const { archive, jobs }: BackupsJson = JSON.parse(listed);
+    return jobs.some(({ state }) => state === "done") && (archive?.archived_at_ms ?? 0) > nowMs || null;
+  });
+}
+
+async function testAccess(t: Deno.TestContext, { shell }: Fixture, uiPort: number): Promise<void> {
+  await t.step("the first start logs a read-only sign-in link for the web UI", async () => {
+    const log = await shell.run("docker compose logs pg1 2>&1");
+
+    await assertSignInLink(log, { uiPort, permission: "read" });
+  });
+
+  await t.step("pgraft ctl ui prints an administrator's sign-in link", async () => {
+    const printed = await shell.run(docBlock("docs/start/docker.md#page"));
+
+    await assertSignInLink(printed, { uiPort, permission: "administer" });
+  });
+
+  // This copies the cluster's CA certificate to ca.crt.
+  await shell.run(docBlock("docs/start/docker.md#authority"));
+
+  for (const host of ["db", "router"]) {
+    await t.step(`a client verifies the name ${host}, and finds all replication encrypted`, async () => {
+      const sql = "select bool_and(ssl) from pg_stat_ssl join pg_stat_replication using (pid)";
+
+      assertEquals(await queryWithVerifiedTls(shell, host, sql), "t");
+    });
+  }
+}
+
+async function testOutages(t: Deno.TestContext, { shell, login, ledger }: Fixture): Promise<void> {
+  await t.step("no row is lost when the primary's container is killed", async () => {
+    await ledger.untilAcknowledged(SOME_ROWS);
+    const primary = await untilNodesServe(shell);
+
+    await shell.run(docBlock("docs/start/docker.md#kill", { pg1: primary }));
+
+    await assertNoRowLost(ledger, login);
+    // This starts the killed container again.
+    await shell.run(docBlock("docs/start/docker.md#back", { pg1: primary }));
+    await untilNodesServe(shell);
+  });
+
+  await t.step("a rolling update of the nodes is invisible to clients", async () => {
+    await using session = await openTestSession(login.port, {
+      ...OVER_TLS,
+      user: "postgres",
+      password: login.password,
+    });
+    await session.value("set app.tenant = 'a'");
+    const rowsBefore = ledger.rows().length;
+
+    // This recreates the containers one by one, each as soon as the cluster can do without it.
+    await shell.run(docBlock("docs/start/docker.md#update"));
+    await untilNodesServe(shell);
+
+    assertEquals(await session.value("show app.tenant"), "a");
+    // The last row may still be in flight.
+    const failedRows = ledger.rows().slice(rowsBefore, -1).filter(({ outcome }) => outcome !== "acknowledged");
+    assertEquals(failedRows, []);
+    await assertNoRowLost(ledger, login);
+  });
+
+  await t.step("no row is lost by docker compose down", async () => {
+    await shell.run("docker compose down; docker compose up -d");
+    await untilNodesServe(shell);
+
+    await assertNoRowLost(ledger, login);
+  });
+}
+
+async function testBackups(t: Deno.TestContext, { shell, login }: Fixture): Promise<void> {
+  await queryWhenOpen(login, "create table if not exists kept as select 42 as n");
+  await untilBackedUp(shell);
+
+  await t.step("the key that encrypts the backups can be saved", async () => {
+    // This copies the key to the file backup_keys, and has the cluster confirm that copy.
+    const output = await shell.run(docBlock("docs/start/docker.md#key"));
+
+    assertMatch(output, /The copy contains all backup keys/);
+  });
+
+  await t.step("the default backups restore the cluster after its volumes are removed", async () => {
+    await shell.run(`docker compose down --timeout 0; docker volume rm ${shell.project}_pg{1,2,3}`);
+
+    const mountSavedKey = docBlock("docs/start/docker.md#mount-key", { "sudo ": "" });
+    const startWithRestore = docBlock("docs/runbooks/point-in-time-recovery.md#restore-compose");
+    await shell.run(mountSavedKey + startWithRestore);
+    await untilNodesServe(shell);
+
+    assertEquals(await queryWhenOpen(login, "table kept"), ["42"]);
+  });
 }
 
 containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS, async (t) => {
   const [port, uiPort] = [freePort(), freePort()];
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(uiPort) });
 
-  // It refuses to start without secrets.
-  await assertRejects(() => shell.run("docker compose up"), Error, "in the .env file");
-  const address = await writeSecrets(shell, port);
+  await t.step("it refuses to start without secrets", async () => {
+    await assertRejects(() => shell.run("docker compose up"), Error, "in the .env file");
+  });
 
+  const login = await writeSecrets(shell, port);
   await shell.run(docBlock("docs/start/docker.md#up"));
-  const nodes = nodesOf(shell);
-  await untilContainersServe(nodes);
-  assertMatch(await shell.run(docBlock("docs/start/docker.md#look")), /pg3[^]*CREATE TABLE/);
-  await using ledger = await startRoutedLedger([address]);
+  await untilNodesServe(shell);
 
-  await t.step("the first start and ctl ui print sign-in links for the web UI", async () => {
-    const sources = [
-      ["docker compose logs pg1 2>&1", "read"],
-      [docBlock("docs/start/docker.md#page"), "administer"],
-    ] as const;
-    for (const [script, permission] of sources) {
-      const [page, link] = /(http\S*)#link=(\S*)/.exec(await shell.run(script))?.slice(1) ?? [];
-      assertEquals(page, `http://localhost:${uiPort}/ui`);
+  await t.step("the guide's first commands list the nodes and create a table", async () => {
+    const output = await shell.run(docBlock("docs/start/docker.md#look"));
 
-      const call = async (method: string, path: string, secret?: string): Promise<Record<string, string>> =>
-        await (await fetch(`http://127.0.0.1:${uiPort}/v1/${path}`, {
-          method,
-          headers: { authorization: `Bearer ${secret}` },
-        })).json();
-      const { token } = await call("POST", "ui/session", link);
-      await until(async () => (await call("GET", "overview", token)).permission === permission || null, {
-        what: `the token can ${permission}`,
-      });
-    }
+    assertMatch(output, /pg3[^]*CREATE TABLE/);
   });
 
-  await t.step("replication uses TLS, and a client can verify the shared names", async () => {
-    await shell.run(docBlock("docs/start/docker.md#authority"));
-    for (const host of ["db", "router"]) {
-      const login = `host=${host} port=7432 sslmode=verify-full sslrootcert=/tmp/ca.crt`;
-      const sql = "select bool_and(ssl) from pg_stat_ssl join pg_stat_replication using (pid)";
-      assertEquals(
-        await shell.run(
-          `docker compose exec -T pg2 sh -c 'cat > /tmp/ca.crt; PGPASSWORD=$POSTGRES_PASSWORD psql "${login}" -Atc "${sql}"' < ca.crt`,
-        ),
-        "t",
-      );
-    }
-  });
-
-  await t.step("no row is lost when the primary's container is killed", async () => {
-    await ledger.untilAcknowledged(20);
-    const primary = nodes.indexOf(await untilContainersServe(nodes));
-    const name = `pg${primary + 1}`;
-
-    await shell.run(docBlock("docs/start/docker.md#kill", { pg1: name }));
-    await assertNoRowLost(ledger, address);
-
-    await shell.run(docBlock("docs/start/docker.md#back", { pg1: name }));
-    await untilContainersServe(nodes);
-  });
-
-  await t.step("a session survives a rolling update of the nodes", async () => {
-    await using session = await openTestSession(port, { ...OVER_TLS, user: "postgres", password: address.password });
-    await session.value("set app.tenant = 'a'");
-
-    const before = ledger.rows().length;
-    await shell.run(docBlock("docs/start/docker.md#update"));
-    await untilContainersServe(nodes);
-
-    assertEquals(await session.value("show app.tenant"), "a");
-    // The last row may still be in flight.
-    assertEquals(ledger.rows().slice(before, -1).filter(({ outcome }) => outcome !== "acknowledged"), []);
-    await assertNoRowLost(ledger, address);
-  });
-
-  await t.step("the cluster comes back after docker compose down", async () => {
-    await shell.run("docker compose down; docker compose up -d");
-    await untilContainersServe(nodes);
-    await assertNoRowLost(ledger, address);
-  });
-
-  await t.step("the default backups restore the cluster after its volumes are removed", async () => {
-    await queryWhenOpen(address, "create table if not exists kept as select 42 as n");
-    const nowMs = Date.now();
-    await untilInContainers(nodes, "the archive has the present", async () => {
-      const { archive, jobs }: BackupsJson = JSON.parse(
-        await shell.run("docker compose exec pg1 pgraft ctl backup list --json"),
-      );
-      return jobs.some(({ state }) => state === "done") && (archive?.archived_at_ms ?? 0) > nowMs || null;
-    });
-    assertMatch(await shell.run(docBlock("docs/start/docker.md#key")), /The copy contains all backup keys/);
-
-    await shell.run(`docker compose down --timeout 0; docker volume rm ${shell.project}_pg{1,2,3}`);
-    await shell.run(
-      docBlock("docs/start/docker.md#mount-key", { "sudo ": "" }) +
-        docBlock("docs/runbooks/point-in-time-recovery.md#restore-compose"),
-    );
-    await untilContainersServe(nodes);
-
-    assertEquals(await queryWhenOpen(address, "table kept"), ["42"]);
-  });
+  await using ledger = await startRoutedLedger([login]);
+  const fixture = { shell, login, ledger };
+  await testAccess(t, fixture, uiPort);
+  await testOutages(t, fixture);
+  await testBackups(t, fixture);
 
   await t.step("the monitoring profile adds Prometheus and Grafana", async () => {
     await shell.run("mkdir -p deploy/prometheus");
-    // Their images can't be pulled here.
+
+    // The block would start the profile. Its images can't be pulled here, so this only lists the services.
     const listed = await shell.run(docBlock("docs/start/docker.md#monitoring", { "up -d": "config --services" }));
-    assertEquals(listed.split("\n").toSorted(), [
-      "grafana",
-      "pg1",
-      "pg2",
-      "pg3",
-      "prometheus",
-      "router",
-      "router-files",
-      "upgrade",
-    ]);
+
+    const services = listed.split("\n").toSorted();
+    assertEquals(services, ["grafana", "pg1", "pg2", "pg3", "prometheus", "router", "router-files", "upgrade"]);
   });
 });
 
 containerTest("the guides work on compose.yaml", DOCKER_PROGRAMS, async (t) => {
   await using shell = await openDockerShell({ POSTGRES_PORT: String(freePort()) });
   await shell.run(docBlock("docs/start/docker.md#secrets") + docBlock("docs/start/docker.md#up"));
-  await untilContainersServe(nodesOf(shell));
-  const first = shell.container("pg1");
-  await followGuides(t, {
-    prefix: "pg",
-    run: (script) => first.exec("timeout", SCRIPT_TIMEOUT, "sh", "-ec", `cd /tmp\n${script.replaceAll("sudo ", "")}`),
-  });
+  await untilNodesServe(shell);
+  const runInPg1 = (script: string): Promise<string> =>
+    shell.container("pg1").exec("timeout", SCRIPT_TIMEOUT, "sh", "-ec", `cd /tmp\n${script.replaceAll("sudo ", "")}`);
+
+  // These steps run the guides' `pgraft ctl` commands, with node1 renamed to pg1 and so on.
+  await followGuides(t, { prefix: "pg", run: runInPg1 });
 });
 
 for (const engine of ["docker", "podman"] as const) {
   containerTest(`a single node grows to three, which survive its loss: ${engine}`, DOCKER_PROGRAMS, async () => {
     const port = freePort();
     await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) }, engine);
-    const address = await writeSecrets(shell, port);
+    const login = await writeSecrets(shell, port);
+    // This starts compose.single.yaml, which has only the node pg1.
     await shell.run(docBlock("docs/start/docker.md#single"));
-    await using ledger = await startRoutedLedger([address]);
-    await ledger.untilAcknowledged(20);
+    await using ledger = await startRoutedLedger([login]);
+    await ledger.untilAcknowledged(SOME_ROWS);
 
+    // This starts the full compose.yaml in the same project.
     await shell.run(docBlock("docs/start/docker.md#up"));
-    await untilContainersServe(nodesOf(shell));
+    await untilNodesServe(shell);
     await until(() => shell.run("docker compose exec pg1 pgraft ctl restart --check pg1"), {
       what: "the cluster can do without pg1",
     });
-
     await shell.run("docker compose kill pg1");
-    await assertNoRowLost(ledger, address);
+
+    await assertNoRowLost(ledger, login);
   });
 }
