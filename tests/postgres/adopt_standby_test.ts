@@ -1,9 +1,17 @@
+/**
+ * `adoptStandby()` takes over a stopped standby that pgraft has not created. To be sure that it lacks nothing, it
+ * requires that the standby's WAL ends with the given shutdown checkpoint of its primary.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import {
   hasReplayedAll,
+  type InstanceKit,
   LIMIT_MS,
   readRows,
+  type TestInstance,
   waitUntil,
   withInstances,
   writeRow,
@@ -11,65 +19,118 @@ import {
 import type { ShutdownCheckpoint } from "../../pg/instance/host/control_file.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 
-Deno.test("adoptStandby() accepts a standby only if its WAL ends with the primary's shutdown checkpoint", () =>
+interface Adoption {
+  readonly standby: TestInstance;
+  /** The primary's shutdown checkpoint. */
+  readonly checkpoint: ShutdownCheckpoint;
+}
+
+function adopt(standby: TestInstance, checkpoint: ShutdownCheckpoint): Promise<void> {
+  return standby.instance.bootstrap.adoptStandby(checkpoint, { isDryRun: false });
+}
+
+/** Stops a server cleanly, and returns the last checkpoint in its pg_control. */
+async function stopAndReadCheckpoint({ instance }: TestInstance): Promise<ShutdownCheckpoint> {
+  await instance.stop("fast");
+  const state = await instance.data.inspect();
+  assert(state.kind === "present");
+  return state;
+}
+
+/** Starts a standby that has replayed the rows 1 and 2, and then its primary's shutdown checkpoint. */
+async function startCaughtUpStandby(kit: InstanceKit): Promise<Adoption> {
+  const primary = await kit.primary("a");
+  const standby = await kit.standby("b", primary);
+  await writeRow(primary, 1);
+  await writeRow(primary, 2);
+  await waitUntil("the standby has replayed the rows", () => hasReplayedAll(standby, primary));
+
+  const checkpoint = await stopAndReadCheckpoint(primary);
+  // A standby that lost its connection on a busy machine gets the checkpoint now. The restarted server writes no WAL.
+  await primary.instance.start();
+  await waitUntil("the standby has replayed the checkpoint", async () => {
+    const { replayLsn } = await standby.instance.status.observe({ timeoutMs: LIMIT_MS });
+    return (replayLsn ?? 0) > checkpoint.checkpointLsn;
+  });
+  return { standby, checkpoint };
+}
+
+/** Like {@linkcode startCaughtUpStandby}, but stops the standby, so that it is fit for adoption. */
+async function createAdoptableStandby(kit: InstanceKit): Promise<Adoption> {
+  const adoption = await startCaughtUpStandby(kit);
+  await adoption.standby.instance.stop("fast");
+  return adoption;
+}
+
+Deno.test("adoptStandby() keeps the rows of a standby whose WAL ends with the checkpoint", () =>
+  withInstances(async (kit) => {
+    const { standby, checkpoint } = await createAdoptableStandby(kit);
+
+    await adopt(standby, checkpoint);
+
+    await standby.instance.start();
+    assertEquals(await readRows(standby), [1, 2]);
+  }));
+
+Deno.test("adoptStandby() refuses a standby that has replayed WAL after the checkpoint", () =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
-    const { instance, dataDir } = standby;
-    const assertRefused = (shutdownCheckpoint: ShutdownCheckpoint, reason: string): Promise<unknown> =>
-      assertRejects(
-        () => instance.bootstrap.adoptStandby(shutdownCheckpoint, { isDryRun: false }),
-        InstanceError,
-        reason,
-      );
-
-    // The standby has replayed WAL beyond the given checkpoint.
     await primary.instance.query("checkpoint");
     await writeRow(primary, 1);
-    await waitUntil("b has replayed", () => hasReplayedAll(standby, primary));
-    await instance.stop("fast");
-    const standbyCheckpoint = await instance.data.inspect();
-    assert(standbyCheckpoint.kind === "present");
-    await assertRefused(standbyCheckpoint, "replayed WAL after");
+    await waitUntil("the standby has replayed the row", () => hasReplayedAll(standby, primary));
+    const checkpointBeforeRow = await stopAndReadCheckpoint(standby);
 
-    // Get the primary's real shutdown checkpoint to the standby.
-    await instance.start();
-    await writeRow(primary, 2);
-    await waitUntil("b has replayed", () => hasReplayedAll(standby, primary));
-    await primary.instance.stop("fast");
-    const shutdownCheckpoint = await primary.instance.data.inspect();
-    assert(shutdownCheckpoint.kind === "present");
-    // A standby that lost its connection on a busy machine gets the last record from here.
-    await primary.instance.start();
-    await waitUntil(
-      "b has the checkpoint",
-      async () =>
-        ((await instance.status.observe({ timeoutMs: LIMIT_MS })).replayLsn ?? 0) > shutdownCheckpoint.checkpointLsn,
-    );
+    await assertRejects(() => adopt(standby, checkpointBeforeRow), InstanceError, "replayed WAL after");
+  }));
 
-    // The standby must be stopped, and each part of the checkpoint must match.
-    await assertRefused(shutdownCheckpoint, "in use by process");
-    await instance.stop("fast");
-    await assertRefused({ ...shutdownCheckpoint, systemId: "1" }, "system identifier differs");
-    await assertRefused({ ...shutdownCheckpoint, timeline: shutdownCheckpoint.timeline + 1 }, "timeline");
-    await assertRefused(
-      { ...shutdownCheckpoint, checkpointLsn: shutdownCheckpoint.checkpointLsn + 8 },
-      "last checkpoint is at",
-    );
+Deno.test("adoptStandby() refuses a running standby", () =>
+  withInstances(async (kit) => {
+    const { standby, checkpoint } = await startCaughtUpStandby(kit);
 
-    // A history file shows that the standby knows of a later timeline.
-    const strayHistory = join(dataDir, "pg_wal/00000009.history");
-    await Deno.writeTextFile(strayHistory, "1\t0/1000000\tpromoted\n");
-    await assertRefused(shutdownCheckpoint, "latest known timeline 9");
-    await Deno.remove(strayHistory);
+    await assertRejects(() => adopt(standby, checkpoint), InstanceError, "in use by process");
+  }));
 
-    // With the right checkpoint, the standby is adopted and keeps its rows.
-    await instance.bootstrap.adoptStandby(shutdownCheckpoint, { isDryRun: false });
-    await instance.start();
-    assertEquals(await readRows(standby), [1, 2]);
+Deno.test("adoptStandby() refuses a checkpoint of another cluster", () =>
+  withInstances(async (kit) => {
+    const { standby, checkpoint } = await createAdoptableStandby(kit);
+    const ofAnotherCluster = { ...checkpoint, systemId: "1" };
 
-    // Once promoted, it is refused.
-    await instance.promote({ timeoutMs: LIMIT_MS });
-    await instance.stop("fast");
-    await assertRefused(shutdownCheckpoint, "not a standby");
+    await assertRejects(() => adopt(standby, ofAnotherCluster), InstanceError, "system identifier differs");
+  }));
+
+Deno.test("adoptStandby() refuses a checkpoint on another timeline", () =>
+  withInstances(async (kit) => {
+    const { standby, checkpoint } = await createAdoptableStandby(kit);
+    const onNextTimeline = { ...checkpoint, timeline: checkpoint.timeline + 1 };
+
+    await assertRejects(() => adopt(standby, onNextTimeline), InstanceError, "timeline");
+  }));
+
+Deno.test("adoptStandby() refuses a checkpoint at another LSN", () =>
+  withInstances(async (kit) => {
+    const { standby, checkpoint } = await createAdoptableStandby(kit);
+    // WAL records are aligned to 8 bytes, so this is the smallest possible difference.
+    const slightlyLater = { ...checkpoint, checkpointLsn: checkpoint.checkpointLsn + 8 };
+
+    await assertRejects(() => adopt(standby, slightlyLater), InstanceError, "last checkpoint is at");
+  }));
+
+Deno.test("adoptStandby() refuses a standby that has the history file of a later timeline", () =>
+  withInstances(async (kit) => {
+    const { standby, checkpoint } = await createAdoptableStandby(kit);
+    await Deno.writeTextFile(join(standby.dataDir, "pg_wal/00000009.history"), "1\t0/1000000\tpromoted\n");
+
+    await assertRejects(() => adopt(standby, checkpoint), InstanceError, "latest known timeline 9");
+  }));
+
+Deno.test("adoptStandby() refuses an adopted standby that has since been promoted", () =>
+  withInstances(async (kit) => {
+    const { standby, checkpoint } = await createAdoptableStandby(kit);
+    await adopt(standby, checkpoint);
+    await standby.instance.start();
+    await standby.instance.promote({ timeoutMs: LIMIT_MS });
+    await standby.instance.stop("fast");
+
+    await assertRejects(() => adopt(standby, checkpoint), InstanceError, "not a standby");
   }));

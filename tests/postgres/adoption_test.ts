@@ -1,4 +1,10 @@
-import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+/**
+ * Tests `adopt()`, which takes over a stopped database that pgraft has not created, and its preflight check,
+ * `listAdoptionProblems()`. In these tests, such a "foreign" database has the superuser `boss` and `work_mem = 7MB`.
+ *
+ * @module
+ */
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { chmod } from "node:fs/promises";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
@@ -8,7 +14,6 @@ import {
   readRows,
   STANDALONE,
   type TestInstance,
-  waitUntil,
   withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
@@ -19,6 +24,8 @@ import { runCommand } from "../../pg/instance/host/subprocess.ts";
 import { runTool } from "../kits/programs.ts";
 
 const ORIGINAL_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
+/** These would prevent replication or block commits. They are no obstacle, because the adoption overrides them. */
+const OVERRIDDEN_SETTINGS = ["wal_level = minimal", "max_wal_senders = 0", "synchronous_standby_names = 'former'"];
 
 async function runProgram(server: TestInstance, program: string, args: readonly string[]): Promise<void> {
   const { binaries } = server.options;
@@ -26,13 +33,9 @@ async function runProgram(server: TestInstance, program: string, args: readonly 
   if (result.code !== 0) throw new Error(`${program}: ${result.stderr}`);
 }
 
-/** Creates a stopped database with plain initdb, as if pgraft had never seen it. Its superuser is `boss`. */
-async function createForeignDatabase(
-  kit: InstanceKit,
-  name: string,
-  settings: readonly string[] = [],
-): Promise<TestInstance> {
-  const server = await kit.make(name, { superuser: "boss" });
+/** Creates a stopped database named "a" with plain initdb. `settings` are further lines of its postgresql.conf. */
+async function createForeignDatabase(kit: InstanceKit, settings: readonly string[] = []): Promise<TestInstance> {
+  const server = await kit.make("a", { superuser: "boss" });
   const { dataDir } = server;
   await Deno.mkdir(dataDir, { mode: 0o700 });
   await runProgram(server, "initdb", ["-D", dataDir, "-U", "boss", "-A", "trust", "--no-sync"]);
@@ -63,168 +66,268 @@ async function snapshotOf(directory: string): Promise<string[]> {
   return entries.sort();
 }
 
-async function problemsOf(server: TestInstance): Promise<string> {
-  return (await listAdoptionProblems(server.options) ?? []).join("; ");
+/** Runs statements on a stopped database, in single-user mode. */
+async function runOffline({ options, dataDir }: TestInstance, ...statements: string[]): Promise<string> {
+  const { stdout } = await runSingleUserMode(options.binaries, dataDir, statements, options.parameters);
+  return stdout;
 }
 
-Deno.test(
-  "an adopted database starts as a standby that rejects clients, and its configuration files are backed up",
-  () =>
-    withInstances(async (kit) => {
-      const settings = ["wal_level = minimal", "max_wal_senders = 0", "synchronous_standby_names = 'former'"];
-      const server = await createForeignDatabase(kit, "a", settings);
-      const { dataDir, instance } = server;
-      // PostgreSQL 14 and older let everyone create objects in the schema public.
-      await runSingleUserMode(server.options.binaries, dataDir, ["GRANT CREATE ON SCHEMA public TO PUBLIC"]);
-      // One database has a name that looks like an option, and another was left by an interrupted DROP DATABASE.
-      await runSingleUserMode(server.options.binaries, dataDir, [
-        'CREATE DATABASE "--work_mem=none" TEMPLATE postgres',
-        "CREATE DATABASE dropped",
-        "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'dropped'",
-      ]);
+function adopt({ instance }: TestInstance): Promise<void> {
+  return instance.bootstrap.adopt({ resumes: false });
+}
 
-      // The preflight check passes, and changes nothing.
-      const before = await snapshotOf(dataDir);
-      assertEquals(await listAdoptionProblems(server.options), []);
-      assertEquals(await snapshotOf(dataDir), before);
+/** Starts an adopted database as pgraft does: as a standby without an upstream. */
+async function start({ instance }: TestInstance): Promise<void> {
+  await instance.files.render(STANDALONE);
+  await instance.start();
+}
 
-      await instance.bootstrap.adopt({ resumes: false });
-      assertMatch(server.log.join("\n"), /public_schema_writable \(database: postgres,/);
-      assertMatch(server.log.join("\n"), /public_schema_writable \(database: --work_mem=none,/);
+/** Adopts a database whose settings do not allow replication, with a crash before the adoption has finished. */
+async function adoptWithCrash(kit: InstanceKit): Promise<TestInstance> {
+  const server = await createForeignDatabase(kit, OVERRIDDEN_SETTINGS);
+  await adopt(server);
 
-      // Simulate a crash in the middle of the adoption, and resume it.
-      await Deno.remove(join(dataDir, "standby.signal"));
-      await startByHand(server);
-      await instance.stop("immediate");
-      await instance.bootstrap.adopt({ resumes: true });
+  // A crash leaves a data directory that is not shut down cleanly, and has no standby.signal yet.
+  await Deno.remove(join(server.dataDir, "standby.signal"));
+  await startByHand(server);
+  await server.instance.stop("immediate");
 
-      const readBackup = (name: string): Promise<string> => Deno.readTextFile(join(dataDir, `${name}.before-pgraft`));
-      assertEquals(await readBackup("pg_hba.conf"), ORIGINAL_HBA);
-      assertMatch(await readBackup("postgresql.conf"), /synchronous_standby_names/);
+  await server.instance.bootstrap.adopt({ resumes: true });
+  return server;
+}
 
-      await instance.files.render(STANDALONE);
-      await instance.start();
-      const status = await instance.status.observe({ timeoutMs: LIMIT_MS });
-      assertEquals([status.inRecovery, status.drift], [true, []]);
+Deno.test("listAdoptionProblems() accepts a suitable database without changing a file", () =>
+  withInstances(async (kit) => {
+    const server = await createForeignDatabase(kit, OVERRIDDEN_SETTINGS);
+    const before = await snapshotOf(server.dataDir);
 
-      // After a promotion, the user's settings and superuser remain, and wal_level is raised for replication.
-      await instance.wal.createFillerHistory(await instance.wal.newestTimeline() + 1);
-      await instance.promote({ timeoutMs: LIMIT_MS });
-      const [row] = await instance.query<{ all: string }>(
-        `select concat_ws(' ', current_user, current_setting('work_mem'), current_setting('wal_level'),
-         rolreplication, rolsuper) as all from pg_roles where rolname = 'pgraft_replication'`,
+    const problems = await listAdoptionProblems(server.options);
+
+    assertEquals(problems, []);
+    assertEquals(await snapshotOf(server.dataDir), before);
+  }));
+
+Deno.test("adopt() warns of each database whose schema public is writable, even one named like an option", () =>
+  withInstances(async (kit) => {
+    const server = await createForeignDatabase(kit);
+    // This is the default of PostgreSQL 14 and older.
+    await runOffline(server, "GRANT CREATE ON SCHEMA public TO PUBLIC");
+    await runOffline(server, 'CREATE DATABASE "--work_mem=none" TEMPLATE postgres');
+
+    await adopt(server);
+
+    assertMatch(server.log.join("\n"), /public_schema_writable \(database: postgres,/);
+    assertMatch(server.log.join("\n"), /public_schema_writable \(database: --work_mem=none,/);
+  }));
+
+Deno.test("adopt() is not hindered by the remains of an interrupted DROP DATABASE", () =>
+  withInstances(async (kit) => {
+    const server = await createForeignDatabase(kit);
+    // PostgreSQL marks such a database with a connection limit of -2, and lets nobody connect to it.
+    await runOffline(
+      server,
+      "CREATE DATABASE dropped",
+      "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'dropped'",
+    );
+    assertEquals(await listAdoptionProblems(server.options), []);
+
+    await adopt(server);
+
+    assert(await pathExists(join(server.dataDir, "standby.signal")));
+  }));
+
+Deno.test("a resumed adoption keeps the backups of the original configuration files", () =>
+  withInstances(async (kit) => {
+    const { dataDir } = await adoptWithCrash(kit);
+
+    assertEquals(await Deno.readTextFile(join(dataDir, "pg_hba.conf.before-pgraft")), ORIGINAL_HBA);
+    assertMatch(await Deno.readTextFile(join(dataDir, "postgresql.conf.before-pgraft")), /names = 'former'/);
+  }));
+
+Deno.test("an adopted database starts as a standby, with the settings that pgraft has written", () =>
+  withInstances(async (kit) => {
+    const server = await adoptWithCrash(kit);
+
+    await start(server);
+
+    const { inRecovery, drift: overriddenSettings } = await server.instance.status.observe({ timeoutMs: LIMIT_MS });
+    assertEquals(inRecovery, true);
+    assertEquals(overriddenSettings, []);
+  }));
+
+Deno.test("an adopted database that is promoted", (t) =>
+  withInstances(async (kit) => {
+    const server = await adoptWithCrash(kit);
+    const { instance } = server;
+    await start(server);
+    // As a node does before a promotion, this chooses the next timeline.
+    await instance.wal.createFillerHistory(await instance.wal.newestTimeline() + 1);
+    await instance.promote({ timeoutMs: LIMIT_MS });
+
+    await t.step("keeps its superuser", async () => {
+      assertEquals(await instance.query("select current_user"), [{ current_user: "boss" }]);
+    });
+
+    await t.step("keeps its own settings", async () => {
+      assertEquals(await instance.query("show work_mem"), [{ work_mem: "7MB" }]);
+    });
+
+    await t.step("has its wal_level raised for replication", async () => {
+      assertEquals(await instance.query("show wal_level"), [{ wal_level: "replica" }]);
+    });
+
+    await t.step("has pgraft's role, which can neither replicate by itself nor act as a superuser", async () => {
+      const roles = await instance.query(
+        "select rolreplication, rolsuper from pg_roles where rolname = 'pgraft_replication'",
       );
-      assertEquals(row?.all, "boss 7MB replica f f");
+
+      assertEquals(roles, [{ rolreplication: false, rolsuper: false }]);
+    });
+
+    await t.step("commits without waiting for its former synchronous standby", async () => {
       await writeRow(server, 1);
+
       assertEquals(await readRows(server), [1]);
-    }),
-);
+    });
+  }));
 
-Deno.test("adopt() leaves an unsuitable database untouched, and says how to fix it", async (t) => {
-  const cases:
-    readonly (readonly [name: string, expected: RegExp, prepare: (server: TestInstance) => Promise<unknown>])[] = [
-      ["a running server", /PostgreSQL is running in .* Shut it down cleanly/, startByHand],
-      [
-        "a crashed server",
-        /not shut down cleanly .*in production/,
-        async (server) => {
-          await startByHand(server);
-          await server.instance.stop("immediate");
-        },
-      ],
-      [
-        "a standby",
-        /contains standby.signal.*promote it/,
-        ({ dataDir }) => Deno.writeTextFile(join(dataDir, "standby.signal"), ""),
-      ],
-      ["a backup", /contains backup_label/, ({ dataDir }) => Deno.writeTextFile(join(dataDir, "backup_label"), "")],
-      [
-        "a recovery target",
-        /recovery_target_name is set.*Remove the parameter/,
-        ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "recovery_target_name = 'x'\n"),
-      ],
-      [
-        "an invalid configuration file",
-        /postgresql.conf" could not be read: .*nonsense.*Correct the file/,
-        ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "port = 'nonsense'\n"),
-      ],
-      [
-        "another data directory",
-        /sets data_directory to/,
-        ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "data_directory = '/nowhere'\n"),
-      ],
-      [
-        "another version",
-        /was written by PostgreSQL 9\.6/,
-        ({ dataDir }) => Deno.writeTextFile(join(dataDir, "PG_VERSION"), "9.6\n"),
-      ],
-      [
-        "a directory that other users can access",
-        /accessible to other users\. Run chmod 0700/,
-        ({ dataDir }) => chmod(dataDir, 0o755),
-      ],
-    ];
-  await withInstances(async (kit) => {
-    const original = await createForeignDatabase(kit, "original");
-    let number = 0;
-    for (const [name, expected, prepare] of cases) {
+/** Asserts that the preflight check and adopt() both report the problem, and that the adoption has not begun. */
+async function assertRefused(server: TestInstance, problem: RegExp): Promise<void> {
+  const problems = await listAdoptionProblems(server.options) ?? [];
+  const error = await assertRejects(() => adopt(server), InstanceError);
+
+  assertMatch(problems.join("; "), problem);
+  assertMatch(error.message, problem);
+  assertEquals(await pathExists(join(server.dataDir, "pg_hba.conf.before-pgraft")), false);
+}
+
+Deno.test("adopt() refuses a running server", () =>
+  withInstances(async (kit) => {
+    const server = await createForeignDatabase(kit);
+    await startByHand(server);
+
+    await assertRefused(server, /PostgreSQL is running in .* Shut it down cleanly/);
+  }));
+
+interface UnsuitableDatabase {
+  readonly name: string;
+  /** Turns a suitable database into this one. */
+  prepare(server: TestInstance): Promise<void>;
+  readonly problem: RegExp;
+}
+
+const UNSUITABLE_DATABASES: readonly UnsuitableDatabase[] = [
+  {
+    name: "a crashed server",
+    prepare: async (server) => {
+      await startByHand(server);
+      await server.instance.stop("immediate");
+    },
+    problem: /not shut down cleanly .*in production/,
+  },
+  {
+    name: "a standby",
+    prepare: ({ dataDir }) => Deno.writeTextFile(join(dataDir, "standby.signal"), ""),
+    problem: /contains standby.signal.*promote it/,
+  },
+  {
+    name: "a base backup",
+    prepare: ({ dataDir }) => Deno.writeTextFile(join(dataDir, "backup_label"), ""),
+    problem: /contains backup_label/,
+  },
+  {
+    name: "a database with a recovery target",
+    prepare: ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "recovery_target_name = 'x'\n"),
+    problem: /recovery_target_name is set.*Remove the parameter/,
+  },
+  {
+    name: "an invalid postgresql.conf",
+    prepare: ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "port = 'nonsense'\n"),
+    problem: /postgresql.conf" could not be read: .*nonsense.*Correct the file/,
+  },
+  {
+    name: "a postgresql.conf that names another data directory",
+    prepare: ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "data_directory = '/nowhere'\n"),
+    problem: /sets data_directory to/,
+  },
+  {
+    name: "a database of another major version",
+    prepare: ({ dataDir }) => Deno.writeTextFile(join(dataDir, "PG_VERSION"), "9.6\n"),
+    problem: /was written by PostgreSQL 9\.6/,
+  },
+  {
+    name: "a directory that other users can access",
+    prepare: ({ dataDir }) => chmod(dataDir, 0o755),
+    problem: /accessible to other users\. Run chmod 0700/,
+  },
+];
+
+Deno.test("adopt() changes no file when it refuses", (t) =>
+  withInstances(async (kit) => {
+    // Each step works on a copy, because initdb is slow.
+    const original = await createForeignDatabase(kit);
+
+    for (const [index, { name, prepare, problem }] of UNSUITABLE_DATABASES.entries()) {
       await t.step(name, async () => {
-        const server = await kit.make(`copy${number++}`, { superuser: "boss" });
+        const server = await kit.make(`copy${index}`, { superuser: "boss" });
         await runTool(["cp", "-a", "--", original.dataDir, server.dataDir]);
-        // The first call creates the instance's run directory.
-        await server.instance.data.inspect();
         await prepare(server);
-
         const before = await snapshotOf(server.dataDir);
-        assertMatch(await problemsOf(server), expected);
-        const error = await assertRejects(() => server.instance.bootstrap.adopt({ resumes: false }), InstanceError);
-        assertMatch(error.message, expected);
 
-        if (name !== "a running server") {
-          assertEquals(await snapshotOf(server.dataDir), before);
-        }
-        assertEquals(await pathExists(join(server.dataDir, "pg_hba.conf.before-pgraft")), false);
+        await assertRefused(server, problem);
+
+        assertEquals(await snapshotOf(server.dataDir), before);
       });
     }
-  });
-});
+  }));
 
-Deno.test("adopt() changes no file if the configured superuser does not exist", () =>
+Deno.test("adopt() leaves pg_hba.conf alone if the configured superuser does not exist", () =>
   withInstances(async (kit) => {
-    const server = await createForeignDatabase(kit, "a");
-    const other = await kit.make("a", { superuser: "nobody_here" });
+    const { dataDir } = await createForeignDatabase(kit);
+    const misconfigured = await kit.make("a", { superuser: "nobody_here" });
 
-    const error = await assertRejects(() => other.instance.bootstrap.adopt({ resumes: false }), InstanceError);
+    const error = await assertRejects(() => adopt(misconfigured), InstanceError);
+
     assertMatch(error.message, /no superuser "nobody_here".*Set superuser/);
-    assertEquals(await Deno.readTextFile(join(server.dataDir, "pg_hba.conf")), ORIGINAL_HBA);
+    assertEquals(await Deno.readTextFile(join(dataDir, "pg_hba.conf")), ORIGINAL_HBA);
+  }));
 
-    await server.instance.bootstrap.adopt({ resumes: false });
-    await waitUntil("standby.signal exists", () => pathExists(join(server.dataDir, "standby.signal")));
+Deno.test("adopt() succeeds once a wrong superuser has been corrected", () =>
+  withInstances(async (kit) => {
+    const corrected = await createForeignDatabase(kit);
+    const misconfigured = await kit.make("a", { superuser: "nobody_here" });
+    await assertRejects(() => adopt(misconfigured), InstanceError);
+
+    await adopt(corrected);
+
+    assert(await pathExists(join(corrected.dataDir, "standby.signal")));
   }));
 
 Deno.test("adopt() accepts a data directory without postgresql.conf, as on Debian", () =>
   withInstances(async (kit) => {
-    const { dataDir, instance } = await createForeignDatabase(kit, "a");
-    await Deno.remove(join(dataDir, "postgresql.conf"));
+    const server = await createForeignDatabase(kit);
+    await Deno.remove(join(server.dataDir, "postgresql.conf"));
 
-    await instance.bootstrap.adopt({ resumes: false });
-    await instance.files.render(STANDALONE);
-    await instance.start();
+    await adopt(server);
+
+    await start(server);
+    assertEquals(await server.instance.query("select 1 as one"), [{ one: 1 }]);
   }));
 
-Deno.test(
-  "adopt() keeps commit timestamps that were enabled only on the server's command line",
-  () =>
-    withInstances(async (kit) => {
-      const parameters = new Map([["track_commit_timestamp", "on"]]);
-      await createForeignDatabase(kit, "a");
-      const { dataDir, instance, options: { binaries } } = await kit.make("a", { superuser: "boss", parameters });
-      await runSingleUserMode(binaries, dataDir, ["CREATE TABLE public.kept AS SELECT 1"], parameters);
+// PostgreSQL discards all commit timestamps if it starts even once without the setting.
+Deno.test("adopt() keeps commit timestamps that were enabled only on the server's command line", () =>
+  withInstances(async (kit) => {
+    await createForeignDatabase(kit);
+    const server = await kit.make("a", { superuser: "boss", parameters: new Map([["track_commit_timestamp", "on"]]) });
+    await runOffline(server, "CREATE TABLE public.kept AS SELECT 1");
 
-      await instance.bootstrap.adopt({ resumes: false });
-      await Deno.remove(join(dataDir, "standby.signal"));
+    await adopt(server);
 
-      const sql = "SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL AS found FROM public.kept";
-      assertMatch((await runSingleUserMode(binaries, dataDir, [sql], parameters)).stdout, /found = "t"/);
-    }),
-);
+    // Single-user mode does not run on a standby.
+    await Deno.remove(join(server.dataDir, "standby.signal"));
+    const output = await runOffline(
+      server,
+      "SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL AS found FROM public.kept",
+    );
+    assertMatch(output, /found = "t"/);
+  }));

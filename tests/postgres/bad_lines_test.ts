@@ -4,15 +4,25 @@
  *
  * @module
  */
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { LIMIT_MS, readRows, STANDALONE, type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
+import {
+  type InstanceKit,
+  LIMIT_MS,
+  readRows,
+  STANDALONE,
+  type TestInstance,
+  withInstances,
+  writeRow,
+} from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 
-/** Three invalid lines and a valid one. PostgreSQL needs three passes to report them, since it stops at some errors. */
-const MISTAKES = ["work_mem = = 3", "wrk_mem = '4MB'", "include 'nothing.conf'", "maintenance_work_mem = '13MB'"];
+const SYNTAX_ERROR = "work_mem = = 3";
+const UNKNOWN_PARAMETER = "wrk_mem = '4MB'";
+const MISSING_INCLUDE = "include 'nothing.conf'";
+const VALID_LINE = "maintenance_work_mem = '13MB'";
 
 async function append(server: TestInstance, name: string, lines: string[]): Promise<void> {
   const path = join(server.dataDir, name);
@@ -28,35 +38,67 @@ function warnings({ log }: TestInstance): string[] {
   return log.filter((line) => line.startsWith("warning: "));
 }
 
-Deno.test("a standby is detached from its upstream despite invalid lines in its configuration files (R12)", () =>
+/** Starts a standby, and then adds three invalid lines to its postgresql.conf and one to its postgresql.auto.conf. */
+async function startStandbyWithMistakes(kit: InstanceKit): Promise<TestInstance> {
+  const standby = await kit.standby("b", await kit.primary("a"));
+  // PostgreSQL needs three passes to report these, since it stops at some errors.
+  await append(standby, "postgresql.conf", [SYNTAX_ERROR, UNKNOWN_PARAMETER, MISSING_INCLUDE, VALID_LINE]);
+  await append(standby, "postgresql.auto.conf", ["nonsense"]);
+  return standby;
+}
+
+/** Removes a standby's upstream and reloads its configuration, as a failover does. */
+async function detach({ instance }: TestInstance): Promise<void> {
+  await instance.files.render(STANDALONE);
+  const hbaError = await instance.reloadSettings(LIMIT);
+  assertEquals(hbaError, null);
+}
+
+Deno.test("a standby is detached from its upstream despite invalid lines (R12)", () =>
   withInstances(async (kit) => {
-    const primary = await kit.primary("a");
-    const standby = await kit.standby("b", primary);
-    const path = join(standby.dataDir, "postgresql.conf");
-    const before = await Deno.stat(path);
-    await append(standby, "postgresql.conf", MISTAKES);
-    await append(standby, "postgresql.auto.conf", ["nonsense"]);
+    const standby = await startStandbyWithMistakes(kit);
 
-    await standby.instance.files.render(STANDALONE);
-    assertEquals(await standby.instance.reloadSettings(LIMIT), null);
+    await detach(standby);
 
-    const shown = await standby.instance.query<{ conninfo: string; memory: string }>(
-      `select current_setting('primary_conninfo') as conninfo,
-              current_setting('maintenance_work_mem') as memory`,
-    );
-    assertEquals(shown, [{ conninfo: "", memory: "13MB" }]);
-
-    // Each invalid line is commented out and logged, and the file keeps its mode and owner.
-    const commentedOut = await commentedOutLines(standby, "postgresql.conf");
-    assertEquals(commentedOut.length, 3);
-    assert(commentedOut[0]?.endsWith(": work_mem = = 3"), commentedOut[0]);
-    assertEquals((await commentedOutLines(standby, "postgresql.auto.conf")).length, 1);
-    assertEquals(warnings(standby).length, 4);
-    const after = await Deno.stat(path);
-    assertEquals([after.mode, after.uid], [before.mode, before.uid]);
+    assertEquals(await standby.instance.query("show primary_conninfo"), [{ primary_conninfo: "" }]);
   }));
 
-Deno.test("an invalid included file that PostgreSQL's user cannot write is reported and left unchanged", () =>
+Deno.test("a reload applies a valid line that follows invalid ones", () =>
+  withInstances(async (kit) => {
+    const standby = await startStandbyWithMistakes(kit);
+
+    await detach(standby);
+
+    assertEquals(await standby.instance.query("show maintenance_work_mem"), [{ maintenance_work_mem: "13MB" }]);
+  }));
+
+Deno.test("a reload comments out each invalid line, with a warning", () =>
+  withInstances(async (kit) => {
+    const standby = await startStandbyWithMistakes(kit);
+
+    await detach(standby);
+
+    const commentedOut = await commentedOutLines(standby, "postgresql.conf");
+    assertEquals(commentedOut.length, 3);
+    assertMatch(commentedOut[0] ?? "", /: work_mem = = 3$/);
+    assertEquals((await commentedOutLines(standby, "postgresql.auto.conf")).length, 1);
+    assertEquals(warnings(standby).length, 4);
+  }));
+
+Deno.test("a corrected file keeps its mode and owner", () =>
+  withInstances(async (kit) => {
+    const standby = await startStandbyWithMistakes(kit);
+    const path = join(standby.dataDir, "postgresql.conf");
+    const before = await Deno.stat(path);
+
+    await detach(standby);
+
+    const after = await Deno.stat(path);
+    assertEquals(after.mode, before.mode);
+    assertEquals(after.uid, before.uid);
+  }));
+
+Deno.test("a reload fails on an invalid included file that PostgreSQL's user may not write", () =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const directory = join(kit.root, "others");
@@ -64,42 +106,45 @@ Deno.test("an invalid included file that PostgreSQL's user cannot write is repor
     await Deno.mkdir(directory);
     await Deno.writeTextFile(path, "root:x:0\n", { mode: 0o400 });
     await Deno.chmod(directory, 0o500);
+    kit.defer(() => Deno.chmod(directory, 0o700));
     await append(primary, "postgresql.conf", [`include '${path}'`]);
 
     const error = await assertRejects(() => primary.instance.reload(LIMIT), InstanceError);
+
     assertEquals(error.code, "bad_setting");
     assertMatch(error.message, /line 1 of ".*others\.conf".*Correct the file$/);
     assertEquals(await Deno.readTextFile(path), "root:x:0\n");
-    await Deno.chmod(directory, 0o700);
   }));
 
-Deno.test("a server starts despite invalid lines in postgresql.conf", () =>
+Deno.test("a server starts after commenting out the invalid lines in postgresql.conf", () =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
-    await primary.instance.query("create table public.t (id int)");
+    await writeRow(primary, 1);
     await primary.instance.stop("fast");
-    const mistakes = MISTAKES.filter((line) => !line.startsWith("include"));
-    await append(primary, "postgresql.conf", mistakes);
+    await append(primary, "postgresql.conf", [SYNTAX_ERROR, UNKNOWN_PARAMETER, VALID_LINE]);
 
     await primary.instance.start(LIMIT);
-    assertEquals(await readRows(primary), []);
+
+    assertEquals(await readRows(primary), [1]);
     assertEquals((await commentedOutLines(primary, "postgresql.conf")).length, 2);
     assertEquals(warnings(primary).length, 2);
   }));
 
+// Clients can forge lines in the server log, so pgraft must not take the locations of invalid lines from it.
 Deno.test("a forged syntax error in the server log changes no file", () =>
   withInstances(async (kit) => {
+    // Nothing but pgraft's own check protects this file.
     const path = join(kit.root, "others.conf");
-    const forgedLogLine = `LOG:  syntax error in file "${path}" line 1`;
-    await Deno.writeTextFile(path, "work_mem = '4MB'\n", { mode: 0o666 });
+    await Deno.writeTextFile(path, "work_mem = '4MB'\n");
     await Deno.chmod(path, 0o666);
     await Deno.chmod(kit.root, 0o777);
-
     // PostgreSQL quotes an invalid value in its log.
-    const primary = await kit.initialized("a", { parameters: new Map([["shared_buffers", forgedLogLine]]) });
-    await primary.instance.files.render(STANDALONE);
+    const forgedLogLine = `LOG:  syntax error in file "${path}" line 1`;
+    const { instance } = await kit.initialized("a", { parameters: new Map([["shared_buffers", forgedLogLine]]) });
+    await instance.files.render(STANDALONE);
 
-    const error = await assertRejects(() => primary.instance.start(LIMIT), InstanceError);
+    const error = await assertRejects(() => instance.start(LIMIT), InstanceError);
+
     assertEquals(error.code, "start_failed");
     assertEquals(await Deno.readTextFile(path), "work_mem = '4MB'\n");
   }));

@@ -1,3 +1,9 @@
+/**
+ * Tests `initialize()` with the "first content" that a user can request: a role, a database and a setup script. It
+ * builds the database in a staging directory, which becomes the data directory only if everything has succeeded.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
 import { pathExists, pidsIn } from "../../base/mod.ts";
@@ -11,143 +17,182 @@ import {
   withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "../../pg/instance/host/errors.ts";
-import { NO_CONTENT } from "../../pg/instance/initial_content.ts";
+import { type BootstrapContent, NO_CONTENT } from "../../pg/instance/initial_content.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
 
-const USER_PASSWORD = "app's \\ et-9f3";
+/** The end of the user's password. Unlike the rest, it looks the same however it is escaped. */
+const PASSWORD_END = "et-9f3";
+const USER_PASSWORD = `app's \\ ${PASSWORD_END}`;
+/** These names need quoting. */
+const USER = 'the "app"';
+const DATABASE = "shop's";
 
-/** Runs a query over TCP with a password, and returns the first column. */
-async function queryAs(
-  server: TestInstance,
-  login: { user: string; database: string; pass: string },
-  text: string,
-): Promise<unknown[]> {
+function initialize({ instance }: TestInstance, content: Partial<BootstrapContent>): Promise<unknown> {
+  return instance.bootstrap.initialize({ firstContent: { ...NO_CONTENT, ...content } });
+}
+
+function stagingDirOf({ dataDir }: TestInstance): string {
+  return `${dataDir}.pgraft-new`;
+}
+
+/** Starts an initialized server as a primary that accepts clients. */
+async function startForClients({ instance }: TestInstance): Promise<void> {
+  await instance.files.render({ ...STANDALONE, hba: "open" });
+  await instance.start();
+  await instance.promote({ timeoutMs: LIMIT_MS });
+}
+
+/** Runs a query in the requested database, over TCP with a password. */
+async function queryAs(server: TestInstance, login: { user: string; pass: string }, text: string): Promise<unknown[]> {
   const { host, port } = server.options.listen;
-  const sql = postgres({ host, port, ...login, max: 1, onnotice: () => {} });
+  const sql = postgres({ host, port, database: DATABASE, ...login, max: 1, onnotice: () => {} });
   try {
-    return (await sql.unsafe(text)).map((row) => Object.values(row)[0]);
+    return [...await sql.unsafe(text)];
   } finally {
     await sql.end({ timeout: 0 });
   }
 }
 
-Deno.test("a new database has the requested user, database and SQL before any client connects", () =>
+// The first steps look at the stopped database, and the others at the running server.
+Deno.test("a database with first content", (t) =>
   withInstances(async (kit) => {
     const server = await kit.make("a", {
       hbaRules: [{ name: "all", rule: "host all all 127.0.0.1/32 scram-sha-256" }],
-      parameters: new Map([["archive_mode", "on"], ["archive_command", `touch ${kit.root}/archived; true`], [
-        "log_statement",
-        "all",
-      ]]),
+      parameters: new Map([
+        ["archive_mode", "on"],
+        ["archive_command", `touch ${kit.root}/archived; true`],
+        ["log_statement", "all"],
+      ]),
     });
+    const asSuperuser = (text: string) => queryAs(server, { user: "postgres", pass: PASSWORD }, text);
+    const asUser = (text: string) => queryAs(server, { user: USER, pass: USER_PASSWORD }, text);
 
-    await server.instance.bootstrap.initialize({
-      firstContent: {
-        ...NO_CONTENT,
-        locale: "C",
-        initdbOptions: ["--wal-segsize=4"],
-        superuserPassword: PASSWORD,
-        user: { name: 'the "app"', password: USER_PASSWORD },
-        database: "shop's",
-        sql: {
-          path: "/setup.sql",
-          text: "create table goods (id int);\ninsert into goods values (7);\n" + "do $$ begin\n\nperform 1; end $$;",
-        },
+    await initialize(server, {
+      locale: "C",
+      initdbOptions: ["--wal-segsize=4"],
+      superuserPassword: PASSWORD,
+      user: { name: USER, password: USER_PASSWORD },
+      database: DATABASE,
+      sql: {
+        path: "/setup.sql",
+        // The last statement has a blank line and a semicolon inside, at which it must not be split.
+        text: "create table goods (id int);\ninsert into goods values (7);\ndo $$ begin\n\nperform 1; end $$;",
       },
     });
-
-    // The setup ran without archiving and without a server log, which would contain the passwords.
     const state = await server.instance.data.inspect();
     assert(state.kind === "present");
-    assertEquals([state.controlState, state.segmentBytes, state.hasChecksums], ["shut down", 4 * 1024 * 1024, true]);
-    assertEquals(await pathExists(`${kit.root}/archived`), false);
-    assertEquals(await pathExists(`${kit.root}/a.run/server.log`), false);
 
-    // Both the superuser and the new user can log in.
-    await server.instance.files.render({ ...STANDALONE, hba: "open" });
-    await server.instance.start();
-    await server.instance.promote({ timeoutMs: LIMIT_MS });
-    const database = "shop's";
-    assertEquals(await queryAs(server, { user: "postgres", database, pass: PASSWORD }, "select id from goods"), [7]);
-    const facts = await queryAs(
-      server,
-      { user: 'the "app"', database, pass: USER_PASSWORD },
-      `select pg_get_userbyid(datdba) || ' ' || datcollate || ' ' ||
-         pg_encoding_to_char(encoding) || ' ' || current_setting('wal_log_hints') || ' ' ||
-         (select rolsuper from pg_roles where rolname = current_user)
-         from pg_database where datname = current_database()`,
-    );
-    assertEquals(facts, ['the "app" C UTF8 on false']);
+    await t.step("is shut down cleanly", () => assertEquals(state.controlState, "shut down"));
+    await t.step("has the requested WAL segment size", () => assertEquals(state.segmentBytes, 4 * 1024 * 1024));
+    await t.step("has data checksums", () => assertEquals(state.hasChecksums, true));
+
+    await t.step("was set up without archiving", async () => {
+      assertEquals(await pathExists(`${kit.root}/archived`), false);
+    });
+
+    await t.step("was set up without a server log, which would contain the passwords", async () => {
+      assertEquals(await pathExists(`${server.options.runDir}/server.log`), false);
+    });
+
+    await startForClients(server);
+
+    await t.step("has the rows of the setup script", async () => {
+      assertEquals(await asSuperuser("select id from goods"), [{ id: 7 }]);
+    });
+
+    await t.step("belongs to the user, with the requested locale and in UTF-8", async () => {
+      const rows = await asUser(`
+        select pg_get_userbyid(datdba) as owner, datcollate as locale, pg_encoding_to_char(encoding) as encoding
+        from pg_database where datname = current_database()`);
+
+      assertEquals(rows, [{ owner: USER, locale: "C", encoding: "UTF8" }]);
+    });
+
+    await t.step("does not make the user a superuser", async () => {
+      assertEquals(await asUser("select rolsuper from pg_roles where rolname = current_user"), [{ rolsuper: false }]);
+    });
+
+    await t.step("runs with wal_log_hints", async () => {
+      assertEquals(await asUser("show wal_log_hints"), [{ wal_log_hints: "on" }]);
+    });
   }));
 
-Deno.test(
-  "a failed setup script leaves nothing behind, names its error, and can be retried",
-  () =>
-    withInstances(async (kit) => {
-      const server = await kit.make("a");
-      const content = { ...NO_CONTENT, user: { name: "app", password: USER_PASSWORD } };
-      const processTitles: string[] = [];
-      const failingScripts = [
-        {
-          text: "create table a (id int);\nselect * from nowhere;",
-          expected: /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\)\. Fix the script/,
-        },
-        { text: "copy pg_class from stdin", expected: /"\/setup.sql" failed: COPY FROM STDIN is not supported/ },
-      ];
+/** Initializes with a user and a setup script that fails, and returns the error's message. */
+async function failWithScript(server: TestInstance, text: string): Promise<string> {
+  const content = { user: { name: "app", password: USER_PASSWORD }, sql: { path: "/setup.sql", text } };
+  const error = await assertRejects(() => initialize(server, content), InstanceError);
+  assert(!error.message.includes(PASSWORD_END), "The error reveals the password");
+  return error.message;
+}
 
-      for (const { text, expected } of failingScripts) {
-        const error = await assertRejects(
-          () =>
-            server.instance.bootstrap.initialize({ firstContent: { ...content, sql: { path: "/setup.sql", text } } }),
-          InstanceError,
-        );
-        assertMatch(error.message, expected);
-        // This is the end of the user's password.
-        assert(!error.message.includes("et-9f3"));
-        processTitles.push(allProcessTitles());
-        assertEquals(await server.instance.data.inspect(), { kind: "empty" });
-        assertEquals(await pathExists(`${server.dataDir}.pgraft-new`), false);
-        assertEquals(pidsIn(`${server.dataDir}.pgraft-new`), []);
-      }
-      const staging = `${server.dataDir}.pgraft-new`;
-      assert(processTitles.every((titles) => !titles.includes(staging)));
+function assertNoServerInStaging(server: TestInstance): void {
+  assertEquals(pidsIn(stagingDirOf(server)), []);
+  assertEquals(allProcessTitles().includes(stagingDirOf(server)), false);
+}
 
-      // A first user with the superuser's name fails too.
-      const nameTaken = await assertRejects(
-        () =>
-          server.instance.bootstrap.initialize({
-            firstContent: { ...content, user: { name: "postgres", password: null } },
-          }),
-        InstanceError,
-      );
-      assertMatch(nameTaken.message, /first_user "postgres" failed: .*exists/);
+async function assertNothingIsLeft(server: TestInstance): Promise<void> {
+  assertNoServerInStaging(server);
+  assertEquals(await server.instance.data.inspect(), { kind: "empty" });
+  assertEquals(await pathExists(stagingDirOf(server)), false);
+}
 
-      await server.instance.bootstrap.initialize({ firstContent: content });
-      assertEquals((await server.instance.data.inspect()).kind, "present");
-    }),
-);
+Deno.test("initialize() fails cleanly on an error in the setup script, and names its line", () =>
+  withInstances(async (kit) => {
+    const server = await kit.make("a");
 
-Deno.test(
-  "initialize() stops a server that a killed node left in the staging directory",
-  () =>
-    withInstances(async (kit) => {
-      const server = await kit.make("a");
-      const slowBootstrap = server.instance.bootstrap.initialize({
-        firstContent: { ...NO_CONTENT, sql: { path: "/slow.sql", text: "select pg_sleep(3600)" } },
-      }).catch(() => {});
-      const staging = `${server.dataDir}.pgraft-new`;
-      await waitUntil("the SQL runs", () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")));
-      const leftoverPids = pidsIn(staging);
-      assert(leftoverPids.length > 0);
-      kit.defer(() => slowBootstrap);
-      // A killed node cleans nothing up. Here that would race with its successor.
-      server.instance.data.clearStaging = () => Promise.resolve();
+    const message = await failWithScript(server, "create table a (id int);\nselect * from nowhere;");
 
-      const successor = await kit.make("a");
-      await successor.instance.bootstrap.initialize();
-      await slowBootstrap;
+    assertMatch(message, /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\)\. Fix the script/);
+    await assertNothingIsLeft(server);
+  }));
 
-      assertEquals(pidsIn(staging), []);
-      assertEquals(allProcessTitles().includes(staging), false);
-    }),
-);
+Deno.test("initialize() fails cleanly on COPY FROM STDIN in the setup script", () =>
+  withInstances(async (kit) => {
+    const server = await kit.make("a");
+
+    const message = await failWithScript(server, "copy pg_class from stdin");
+
+    assertMatch(message, /"\/setup.sql" failed: COPY FROM STDIN is not supported/);
+    await assertNothingIsLeft(server);
+  }));
+
+Deno.test("initialize() refuses a first user with the superuser's name", () =>
+  withInstances(async (kit) => {
+    const server = await kit.make("a");
+
+    const error = await assertRejects(
+      () => initialize(server, { user: { name: "postgres", password: null } }),
+      InstanceError,
+    );
+
+    assertMatch(error.message, /first_user "postgres" failed: .*exists/);
+  }));
+
+Deno.test("initialize() can be retried after a failed setup script", () =>
+  withInstances(async (kit) => {
+    const server = await kit.make("a");
+    await failWithScript(server, "select * from nowhere");
+
+    await initialize(server, { user: { name: "app", password: USER_PASSWORD } });
+
+    assertEquals((await server.instance.data.inspect()).kind, "present");
+  }));
+
+Deno.test("initialize() stops a server that a killed node left in the staging directory", () =>
+  withInstances(async (kit) => {
+    // An initialization that hangs in its script stands in for the killed node. Like that, it must clean nothing up.
+    const killed = await kit.make("a");
+    const hanging = initialize(killed, { sql: { path: "/slow.sql", text: "select pg_sleep(3600)" } }).catch(() => {});
+    kit.defer(() => hanging);
+    await waitUntil(
+      "the script runs",
+      () => pidsIn(stagingDirOf(killed)).some((pid) => titleOf(pid).includes("SELECT")),
+    );
+    killed.instance.data.clearStaging = () => Promise.resolve();
+    const restarted = await kit.make("a");
+
+    await restarted.instance.bootstrap.initialize();
+
+    await hanging;
+    assertNoServerInStaging(restarted);
+  }));

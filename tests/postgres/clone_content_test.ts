@@ -1,12 +1,16 @@
 /**
- * A mistake in the comparison of blocks would corrupt a standby silently. So each test here starts a clone from a
- * directory with wrong content, and then checks every byte of the result, or lets PostgreSQL's own tools check it.
+ * A clone receives only the blocks that differ from what its target already has, so a mistake in that comparison would
+ * corrupt a standby silently. These tests check every byte of the result, or let PostgreSQL's own tools check it.
+ *
+ * A clone is built beside the old data, which it keeps as `.pgraft-old` until `dropOld()`. After `recycle()`, it
+ * overwrites the old files in place instead. The source sends a "plan" that lists its files, and then their blocks in
+ * batches. A "link" lets a test watch or rewrite these frames on their way.
  *
  * @module
  */
 import { assert, assertEquals, assertGreater, assertRejects, assertStringIncludes } from "@std/assert";
 import { hash } from "node:crypto";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { zstdCompressSync } from "node:zlib";
 import {
   dataViewOf,
@@ -19,22 +23,15 @@ import {
   seededRandom,
 } from "../../base/mod.ts";
 import {
+  type CloneOptions,
   type CloneProgress,
-  type DataFrame,
   decodeDataFrames,
   encodeDataFrame,
   InstanceError,
   listBackup,
 } from "../../pg/instance/mod.ts";
 import { DATA_PAGE_BYTES } from "../../pg/instance/clone/pages.ts";
-import {
-  blockCount,
-  blockOf,
-  isAllZeros,
-  rangesOf,
-  type ReceiverMessage,
-  type SourceMessage,
-} from "../../pg/instance/clone/protocol.ts";
+import { blockCount, blockOf, isAllZeros, rangesOf, type ReceiverMessage } from "../../pg/instance/clone/protocol.ts";
 import {
   cloneFrom,
   cutBefore,
@@ -53,17 +50,18 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { runTool, tryTool } from "../kits/programs.ts";
 
-const invalidCompressionMessage = (path: string): string => `compressed data received for "${path}`;
-
 const MB = 1024 * 1024;
 /** A file of a relation's main fork. Changes to the other forks are not all logged. */
 const MAIN_FORK = /\/\d+(?:\.\d+)?$/;
 const LIMIT = { timeoutMs: LIMIT_MS };
+/** Whatever deletes data must be told why that is safe. This reason says that the data is of no value. */
+const SCRATCH = { kind: "scratch" } as const;
 /** Without background work, the files of a source stay as they are. */
 const QUIET = { parameters: new Map([["autovacuum", "off"]]) };
 /** Its 13 MB span several batches. */
 const CREATE_ORDERS = `create table public.orders with (fillfactor = 50) as
   select id, repeat(md5(id::text), 10) as note from generate_series(1, 18000) as id`;
+/** A digest of all rows in all tables of the schema public. */
 const ALL_ROWS = `select string_agg(
     relname || query_to_xml(format('select md5(string_agg(t::text, '''' order by t::text)) from %s as t', oid::regclass),
       true, true, '')::text, '' order by relname) as rows
@@ -80,6 +78,7 @@ async function sourceWithOrders(kit: InstanceKit): Promise<TestInstance> {
   return source;
 }
 
+/** The path of a table's file, relative to the data directory. */
 async function fileOf({ instance }: TestInstance, table: string): Promise<string> {
   const [row] = await instance.query<{ path: string }>(`select pg_relation_filepath('public.${table}') as path`);
   return present(row, "a row").path;
@@ -101,6 +100,11 @@ async function clone(target: TestInstance, source: TestInstance, link?: Link): P
   return present(samples.at(-1), "any progress");
 }
 
+async function cloneInPlace(target: TestInstance, source: TestInstance, link?: Link): Promise<void> {
+  await target.instance.data.recycle(SCRATCH);
+  await clone(target, source, link);
+}
+
 /** Compares a clone that has not started yet with an idle source. Configuration and pg_control differ by design. */
 async function assertSameFiles(target: TestInstance, source: TestInstance): Promise<void> {
   const dataFilesOf = async ({ dataDir }: TestInstance): Promise<Map<string, string>> =>
@@ -115,6 +119,7 @@ async function pageLsnsOf({ dataDir }: TestInstance): Promise<Map<string, string
     if (!MAIN_FORK.test(path) || !/^(?:base|global|pg_tblspc)\//.test(path)) continue;
     const content = dataViewOf(await Deno.readFile(join(dataDir, path)));
     for (let offset = 0; offset < content.byteLength; offset += DATA_PAGE_BYTES) {
+      // A page begins with its LSN, as two little-endian halves.
       const lsn = content.getUint32(offset, true) * 2 ** 32 + content.getUint32(offset + 4, true);
       if (lsn !== 0) lsns.set(`page ${offset / DATA_PAGE_BYTES} of ${path}`, formatLsn(lsn));
     }
@@ -132,9 +137,10 @@ async function assertSamePageLsns(standby: TestInstance, primary: TestInstance):
   });
   await standby.instance.stop("fast");
 
-  const [actual, expected] = [await pageLsnsOf(standby), await pageLsnsOf(primary)];
+  const actual = await pageLsnsOf(standby);
+  const expected = await pageLsnsOf(primary);
   const pages = new Set([...actual.keys(), ...expected.keys()]);
-  assertGreater(pages.size, 1000);
+  assertGreater(pages.size, 1000, "Too few pages were found for a meaningful comparison");
   assertEquals([...pages].filter((page) => actual.get(page) !== expected.get(page)), [], "pages with another LSN");
 }
 
@@ -176,144 +182,186 @@ async function forSomeFiles(dataDir: string, change: (path: string, bytes: numbe
   }
 }
 
-type Corruption = (target: TestInstance, source: TestInstance, kit: InstanceKit) => Promise<void>;
+/** Runs a shell script in a server's data directory. */
+async function runInDataDir({ dataDir }: TestInstance, script: string): Promise<void> {
+  await runTool(["sh", "-ec", script], { cwd: dataDir });
+}
 
-/** Ways to turn a fresh clone into a directory with wrong content. */
-const CORRUPTIONS: Readonly<Record<string, Corruption>> = {
-  "stale": async (_target, source) => {
+/** Ways in which a fresh clone can come to differ from its source. */
+const CORRUPTIONS: Readonly<Record<string, (target: TestInstance, source: TestInstance) => Promise<void>>> = {
+  "is stale": async (_target, source) => {
     const changes = ["update public.orders set note = note || 'x' where id % 500 = 0", "vacuum full pg_class"];
     await run(source, ...changes, "vacuum freeze");
   },
-  "diverged": async (target) => {
+  "has diverged": async (target) => {
     await target.instance.files.render(STANDALONE);
     await target.instance.start();
     await target.instance.promote(LIMIT);
     await run(target, "update public.orders set id = -id where id % 3 = 0", "create table public.own as select 1");
     await target.instance.stop("fast");
   },
-  "truncated": ({ dataDir }) => forSomeFiles(dataDir, (path, bytes) => Deno.truncate(path, Math.floor(bytes / 3))),
-  "extended": ({ dataDir }) => forSomeFiles(dataDir, (path) => Deno.writeTextFile(path, "more", { append: true })),
-  "damaged with unchanged sizes and times": ({ dataDir }) => {
+  "has truncated files": ({ dataDir }) =>
+    forSomeFiles(dataDir, (path, bytes) => Deno.truncate(path, Math.floor(bytes / 3))),
+  "has extended files": ({ dataDir }) =>
+    forSomeFiles(dataDir, (path) => Deno.writeTextFile(path, "more", { append: true })),
+  "has damaged files with unchanged sizes and times": ({ dataDir }) => {
     const random = seededRandom(2);
     return forSomeFiles(dataDir, (path) => flipByte(path, random));
   },
-  "of another cluster": async ({ instance }) => {
-    await instance.data.removeData({ kind: "scratch" });
+  "is of another cluster": async ({ instance }) => {
+    await instance.data.removeData(SCRATCH);
     await instance.bootstrap.initialize();
   },
 };
 
-for (const isInPlace of [false, true]) {
-  Deno.test(`a clone ${isInPlace ? "over" : "beside"} a directory with wrong content equals its source`, () =>
-    withInstances(async (kit) => {
-      const source = await sourceWithOrders(kit);
-      const target = await kit.make("b", QUIET);
-      const { data } = target.instance;
-      await clone(target, source);
+// In both tests, each step corrupts the clone that the previous one has made.
+Deno.test("a clone beside the old data", (t) =>
+  withInstances(async (kit) => {
+    const source = await sourceWithOrders(kit);
+    const target = await kit.make("b", QUIET);
+    await clone(target, source);
 
-      for (const [description, corrupt] of Object.entries(CORRUPTIONS)) {
-        await data.dropOld({ kind: "scratch" });
-        await corrupt(target, source, kit);
-        const before = await digestsOf(data.path);
-        // Recycling hands the old files to the next clone, which then overwrites them in place.
-        if (isInPlace) await data.recycle({ kind: "scratch" });
+    for (const [description, corrupt] of Object.entries(CORRUPTIONS)) {
+      await t.step(`equals its source, without touching old data that ${description}`, async () => {
+        await target.instance.data.dropOld(SCRATCH);
+        await corrupt(target, source);
+        const oldFiles = await digestsOf(target.dataDir);
 
         await clone(target, source);
 
         await assertSameFiles(target, source);
-        if (!isInPlace) assertEquals(await digestsOf(`${data.path}.pgraft-old`), before, description);
-      }
-      await assertValidStandby(target, source);
-    }));
+        assertEquals(await digestsOf(`${target.dataDir}.pgraft-old`), oldFiles);
+      });
+    }
+    await t.step("runs as a valid standby", () => assertValidStandby(target, source));
+  }));
+
+Deno.test("a clone in place", (t) =>
+  withInstances(async (kit) => {
+    const source = await sourceWithOrders(kit);
+    const target = await kit.make("b", QUIET);
+    await clone(target, source);
+
+    for (const [description, corrupt] of Object.entries(CORRUPTIONS)) {
+      await t.step(`equals its source if the old data ${description}`, async () => {
+        await target.instance.data.dropOld(SCRATCH);
+        await corrupt(target, source);
+
+        await cloneInPlace(target, source);
+
+        await assertSameFiles(target, source);
+      });
+    }
+    await t.step("runs as a valid standby", () => assertValidStandby(target, source));
+  }));
+
+/** Starts a source with only the catalogs, and clones it. The test may make the clone's directories unreadable. */
+async function createSmallClone(kit: InstanceKit): Promise<{ source: TestInstance; target: TestInstance }> {
+  const source = await kit.primary("a", QUIET);
+  const target = await kit.make("b", QUIET);
+  kit.defer(() => tryTool(["chmod", "-R", "u+rwx", kit.root]));
+  await clone(target, source);
+  return { source, target };
 }
 
-Deno.test("a clone in place never writes through a link, and replaces entries of the wrong type", () =>
+// Here and below, the numbered files in base/1 are catalogs of template1, which every source has.
+Deno.test("a clone in place never writes through a link", () =>
   withInstances(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b");
-    const { data } = target.instance;
     await clone(target, source);
-    const table = await fileOf(source, "orders");
-    // Plant links to outside files, swap files with directories, and add a FIFO and an unreadable file.
-    await runTool([
-      "sh",
-      "-ec",
-      `cd "$0"; mkdir ../outside ../outside/database
-      for name in hard soft database/1259; do echo kept > ../outside/$name; done
-      ln -f ../outside/hard ${table}; ln -sf "$0/../outside/soft" base/1/1259
-      rm -r pg_xact; echo > pg_xact; rm -r pg_multixact; ln -s "$0/../outside/database" pg_multixact
-      rm base/1/1249 base/1/1255; mkdir -p base/1/1249/deep base/99; mkfifo base/1/1255; chmod 0 base/1/1247`,
-      data.path,
-    ]);
-    await data.recycle({ kind: "scratch" });
+    const outside = join(kit.root, "outside");
+    const outsideFiles = ["hard", "soft", "directory/1259"].map((name) => join(outside, name));
+    await Deno.mkdir(join(outside, "directory"), { recursive: true });
+    for (const path of outsideFiles) await Deno.writeTextFile(path, "kept");
+    await runInDataDir(target, `ln -f ${outside}/hard ${await fileOf(source, "orders")}`);
+    await runInDataDir(target, `ln -sf ${outside}/soft base/1/1259`);
+    await runInDataDir(target, `rm -r pg_multixact; ln -s ${outside}/directory pg_multixact`);
 
-    await clone(target, source);
+    await cloneInPlace(target, source);
 
     await assertSameFiles(target, source);
-    assert(!await pathExists(data.file("base/99")));
-    for (const name of ["hard", "soft", "database/1259"]) {
-      assertEquals(await Deno.readTextFile(join(kit.root, "outside", name)), "kept\n");
-    }
+    for (const path of outsideFiles) assertEquals(await Deno.readTextFile(path), "kept");
   }));
 
-/** What PostgreSQL's user cannot simply delete. A directory without permissions stands for one that root owns. */
+Deno.test("a clone in place replaces entries that it cannot overwrite", () =>
+  withInstances(async (kit) => {
+    const { source, target } = await createSmallClone(kit);
+    await runInDataDir(
+      target,
+      `rm -r pg_xact; echo > pg_xact              # A file in place of a directory.
+       rm base/1/1249; mkdir -p base/1/1249/deep  # A directory in place of a file.
+       rm base/1/1255; mkfifo base/1/1255         # A FIFO in place of a file.
+       chmod 0 base/1/1247                        # An unreadable file.`,
+    );
+
+    await cloneInPlace(target, source);
+
+    await assertSameFiles(target, source);
+  }));
+
+Deno.test("a clone in place removes a directory that the source lacks", () =>
+  withInstances(async (kit) => {
+    const { source, target } = await createSmallClone(kit);
+    await Deno.mkdir(join(target.dataDir, "base/99"));
+
+    await cloneInPlace(target, source);
+
+    assert(!await pathExists(join(target.dataDir, "base/99")));
+  }));
+
+/** A directory without permissions stands for one that root owns. PostgreSQL's user cannot delete its file. */
+const ADD_FULL_LOST_AND_FOUND = "mkdir lost+found; touch lost+found/file; chmod 0 lost+found";
+
+/** Scripts that add what PostgreSQL's user cannot simply delete. */
 const LEFTOVERS: Readonly<Record<string, string>> = {
   "an empty lost+found": "mkdir -m 0 lost+found pg_wal/lost+found",
-  "a lost+found with files": "mkdir lost+found; touch lost+found/file; chmod 0 lost+found",
+  "a lost+found with files": ADD_FULL_LOST_AND_FOUND,
   "names that are not UTF-8": `for directory in . base/1 pg_tblspc; do touch "$directory/$(printf 'a\\377')"; done`,
 };
 
 for (const [description, script] of Object.entries(LEFTOVERS)) {
   Deno.test(`a clone in place succeeds in a directory with ${description}`, () =>
     withInstances(async (kit) => {
-      const source = await kit.primary("a", QUIET);
-      const target = await kit.make("b", QUIET);
-      kit.defer(() => tryTool(["chmod", "-R", "u+rwx", kit.root]));
-      await clone(target, source);
-      await runTool(["sh", "-ec", `cd "$0"; ${script}`, target.dataDir]);
+      const { source, target } = await createSmallClone(kit);
+      await runInDataDir(target, script);
 
-      await target.instance.data.recycle({ kind: "scratch" });
-      await clone(target, source);
+      await cloneInPlace(target, source);
 
-      // A backup does not pass over an unreadable directory.
+      // If lost+found remains, the comparison must be able to read it, and find it empty.
       await tryTool(["chmod", "u+rwx", join(target.dataDir, "lost+found")]);
       await tryTool(["rm", "-f", join(target.dataDir, "lost+found/file")]);
       await assertSameFiles(target, source);
     }));
 }
 
-Deno.test("replaced data is deleted although it has an empty lost+found that is not readable", () =>
+Deno.test("dropOld() deletes old data that has an empty, unreadable lost+found", () =>
   withInstances(async (kit) => {
-    const source = await kit.primary("a", QUIET);
-    const target = await kit.make("b", QUIET);
-    kit.defer(() => tryTool(["chmod", "-R", "u+rwx", kit.root]));
-    await clone(target, source);
+    const { source, target } = await createSmallClone(kit);
     await Deno.mkdir(join(target.dataDir, "lost+found"), { mode: 0 });
     await clone(target, source);
 
-    await target.instance.data.dropOld({ kind: "scratch" });
+    await target.instance.data.dropOld(SCRATCH);
 
+    // The old data has this name while it is being deleted.
     assert(!await pathExists(`${target.dataDir}.pgraft-dropped`));
   }));
 
-Deno.test("replaced data with undeletable files is reduced to those, and does not fail later clones", () =>
+Deno.test("old data with an undeletable directory is reduced to that directory, without an error", () =>
   withInstances(async (kit) => {
-    const source = await kit.primary("a", QUIET);
-    const target = await kit.make("b", QUIET);
-    kit.defer(() => tryTool(["chmod", "-R", "u+rwx", kit.root]));
-    await clone(target, source);
-    await runTool(["sh", "-ec", `cd "$0"; ${LEFTOVERS["a lost+found with files"]}`, target.dataDir]);
+    const { source, target } = await createSmallClone(kit);
+    await runInDataDir(target, ADD_FULL_LOST_AND_FOUND);
     await clone(target, source);
 
-    await target.instance.data.dropOld({ kind: "scratch" });
+    await target.instance.data.dropOld(SCRATCH);
     await target.instance.data.clearLeftovers();
 
-    const parent = dirname(target.dataDir);
-    const leftovers = (await listNames(parent)).filter((name) => name.includes(".pgraft-"));
-    assertEquals(await Promise.all(leftovers.map((name) => listNames(join(parent, name)))), [["lost+found"]]);
+    const [remains = "", ...others] = (await listNames(kit.root)).filter((name) => name.includes(".pgraft-"));
+    assertEquals(await listNames(join(kit.root, remains)), ["lost+found"]);
+    assertEquals(others, []);
   }));
 
-Deno.test("a clone receives only the blocks that differ, and a resumed one only the missing blocks", () =>
+Deno.test("a resumed clone reuses the blocks that had arrived", () =>
   withInstances(async (kit) => {
     const source = await sourceWithOrders(kit);
     const target = await kit.make("b");
@@ -324,34 +372,51 @@ Deno.test("a clone receives only the blocks that differ, and a resumed one only 
     const { signal } = interruption;
     await assertRejects(() => target.instance.rejoin.clone({ ...cloneFrom(source), signal, onProgress }));
 
-    // The resumed clone reuses at least 8 of the 16 MB that had arrived.
-    const resumed = await clone(target, source);
-    assertGreater(resumed.totalBytes - 8 * MB, resumed.sentBytes);
+    const { totalBytes, sentBytes } = await clone(target, source);
 
-    // Only the table's blocks are counted, because any query can set hint bits in the catalogs.
+    const reusedBytes = totalBytes - sentBytes;
+    assertGreater(reusedBytes, 8 * MB, "It has reused less than half of the 16 MB");
+  }));
+
+/** Clones, and returns how many blocks of one file the source has sent. */
+async function countSentBlocks(target: TestInstance, source: TestInstance, file: string): Promise<number> {
+  let plan = new Uint8Array();
+  let count = 0;
+  const counting = rewriting(({ header, data }) => {
+    if (header.type === "begin") plan = data;
+    if (header.type !== "blocks") return { header, data };
+    for (const [at, { path }] of rangesOf(plan, header.batch).entries()) {
+      if (path === file) count += header.ranges[at]?.sent.length ?? 0;
+    }
+    return { header, data };
+  });
+  await clone(target, source, counting);
+  return count;
+}
+
+async function countZeroBlocks(path: string): Promise<number> {
+  const content = await Deno.readFile(path);
+  const blocks = Array.from({ length: blockCount(content.length) }, (_, index) => blockOf(content, index));
+  return blocks.filter(isAllZeros).length;
+}
+
+Deno.test("a clone receives only the block that differs", () =>
+  withInstances(async (kit) => {
+    const source = await sourceWithOrders(kit);
+    const target = await kit.make("b");
+    await clone(target, source);
     const table = await fileOf(source, "orders");
     await flipByte(join(target.dataDir, table), seededRandom(3));
-    let plan = new Uint8Array();
-    let sentBlocks = 0;
-    const counting = rewriting(({ header, data }) => {
-      if (header.type === "begin") plan = data;
-      if (header.type !== "blocks") return { header, data };
-      for (const [at, { path }] of rangesOf(plan, header.batch).entries()) {
-        if (path === table) sentBlocks += header.ranges[at]?.sent.length ?? 0;
-      }
-      return { header, data };
-    });
 
-    await clone(target, source, counting);
+    // Only the table's blocks are counted, because any query can set hint bits in the catalogs.
+    const sentBlocks = await countSentBlocks(target, source, table);
 
     // Since version 16, a table may end in unused pages. A block of zeros counts as a hole, and is always sent.
-    const content = await Deno.readFile(join(source.dataDir, table));
-    const blocks = Array.from({ length: blockCount(content.length) }, (_, index) => blockOf(content, index));
-    assertEquals(sentBlocks, 1 + blocks.filter(isAllZeros).length);
+    assertEquals(sentBlocks, 1 + await countZeroBlocks(join(source.dataDir, table)));
     await assertSameFiles(target, source);
   }));
 
-/** Clones into an empty directory. Returns the bytes that crossed the link, and what they stand for. */
+/** Clones into an empty directory. Returns the bytes that crossed the link, and their size without compression. */
 async function measureClone(
   target: TestInstance,
   source: TestInstance,
@@ -376,61 +441,89 @@ async function measureClone(
   return measured;
 }
 
-Deno.test("a source compresses with zstd only if the receiver offers it", () =>
+Deno.test("a source compresses for a receiver that offers zstd", () =>
   withInstances(async (kit) => {
     const source = await sourceWithOrders(kit);
-    const [current, older] = [await kit.make("b", QUIET), await kit.make("c", QUIET)];
+    const target = await kit.make("b", QUIET);
 
-    const compressed = await measureClone(current, source, { offersZstd: true });
-    await assertSameFiles(current, source);
-    const plain = await measureClone(older, source, { offersZstd: false });
-    await assertSameFiles(older, source);
+    const { linkBytes, plainBytes } = await measureClone(target, source, { offersZstd: true });
 
-    assertGreater(compressed.plainBytes / 4, compressed.linkBytes);
-    assertGreater(plain.linkBytes, plain.plainBytes);
+    const compressionRatio = plainBytes / linkBytes;
+    assertGreater(compressionRatio, 4);
+    await assertSameFiles(target, source);
   }));
 
-type Frame = DataFrame<SourceMessage>;
+Deno.test("a source does not compress for an older receiver that does not offer zstd", () =>
+  withInstances(async (kit) => {
+    const source = await sourceWithOrders(kit);
+    const target = await kit.make("b", QUIET);
 
-/** Ways to make compressed data invalid. The second is a few hundred bytes that stand for 8 MB. */
-const INVALID_DATA: Readonly<Record<string, (data: Uint8Array<ArrayBuffer>) => Uint8Array<ArrayBuffer>>> = {
-  "damaged": (data) => data.with(data.length >> 1, ~(data[data.length >> 1] ?? 0)),
-  "too large": () => Uint8Array.from(zstdCompressSync(new Uint8Array(8 * MB))),
+    const { linkBytes, plainBytes } = await measureClone(target, source, { offersZstd: false });
+
+    assertGreater(linkBytes, plainBytes);
+    await assertSameFiles(target, source);
+  }));
+
+type Tamper = (compressed: Uint8Array<ArrayBuffer>) => Uint8Array<ArrayBuffer>;
+
+const TAMPERINGS: Readonly<Record<string, Tamper>> = {
+  "has a wrong byte": (data) => {
+    const middle = Math.floor(data.length / 2);
+    return data.with(middle, ~(data[middle] ?? 0));
+  },
+  "expands to more than any batch": () => Uint8Array.from(zstdCompressSync(new Uint8Array(8 * MB))),
 };
 
-for (const [description, invalidate] of Object.entries(INVALID_DATA)) {
-  Deno.test(`compressed blocks or WAL that are ${description} fail the attempt, and the error names the file`, () =>
+/** A link that tampers with each batch that has only blocks of this file. */
+function tamperingWithBlocks(file: string, tamper: Tamper): Link {
+  let plan = new Uint8Array();
+  return rewriting(({ header, data }) => {
+    if (header.type === "begin") plan = data;
+    if (header.type !== "blocks") return { header, data };
+    if (rangesOf(plan, header.batch).some(({ path }) => path !== file)) return { header, data };
+    const invalid = tamper(data);
+    const ranges = header.ranges.map((range) => ({ ...range, compressedBytes: invalid.length }));
+    return { header: { ...header, ranges }, data: invalid };
+  });
+}
+
+function tamperingWithWal(tamper: Tamper): Link {
+  return rewriting(({ header, data }) => ({ header, data: header.type === "wal" ? tamper(data) : data }));
+}
+
+for (const [description, tamper] of Object.entries(TAMPERINGS)) {
+  Deno.test(`compressed data that ${description}`, (t) =>
     withInstances(async (kit) => {
       const source = await sourceWithOrders(kit);
       const table = await fileOf(source, "orders");
       const target = await kit.make("b", QUIET);
-      let plan = new Uint8Array();
-      const inTable = ({ header, data }: Frame): Frame => {
-        if (header.type === "begin") plan = data;
-        if (header.type !== "blocks") return { header, data };
-        const isOnlyTable = rangesOf(plan, header.batch).every(({ path }) => path === table);
-        if (!isOnlyTable) return { header, data };
-        const invalid = invalidate(data);
-        const ranges = header.ranges.map((range) => ({ ...range, compressedBytes: invalid.length }));
-        return { header: { ...header, ranges }, data: invalid };
-      };
-      const inWal = ({ header, data }: Frame): Frame => ({
-        header,
-        data: header.type === "wal" ? invalidate(data) : data,
+
+      await t.step("fails the clone with the name of the table's file", async () => {
+        const error = await assertRejects(
+          () => clone(target, source, tamperingWithBlocks(table, tamper)),
+          InstanceError,
+        );
+
+        assertStringIncludes(error.message, `compressed data received for "${table}`);
+        assertEquals(await target.instance.data.inspect(), { kind: "empty" });
       });
 
-      const blocksError = await assertRejects(() => clone(target, source, rewriting(inTable)), InstanceError);
-      const walError = await assertRejects(() => clone(target, source, rewriting(inWal)), InstanceError);
+      await t.step("fails the clone with the name of the WAL file", async () => {
+        const error = await assertRejects(() => clone(target, source, tamperingWithWal(tamper)), InstanceError);
 
-      assertStringIncludes(blocksError.message, invalidCompressionMessage(table));
-      assertStringIncludes(walError.message, invalidCompressionMessage("pg_wal/"));
-      assertEquals(await target.instance.data.inspect(), { kind: "empty" });
-      await clone(target, source);
-      await assertSameFiles(target, source);
+        assertStringIncludes(error.message, 'compressed data received for "pg_wal/');
+        assertEquals(await target.instance.data.inspect(), { kind: "empty" });
+      });
+
+      await t.step("does not spoil the clone that follows those attempts", async () => {
+        await clone(target, source);
+
+        await assertSameFiles(target, source);
+      });
     }));
 }
 
-/** Each runs while the source is between listing its files and reading them, or between two batches. */
+/** Statements that shrink, drop, move, extend and create files of a source that has already listed them. */
 const CHANGES = [
   "delete from public.orders where id > 4000",
   "vacuum public.orders",
@@ -443,81 +536,124 @@ const CHANGES = [
   "checkpoint",
 ];
 
-for (const isSpread of [false, true]) {
-  Deno.test(`a clone is consistent if tables change ${isSpread ? "while" : "before"} their files are read`, () =>
-    withInstances(async (kit) => {
-      const source = await sourceWithOrders(kit);
-      await Deno.mkdir(join(kit.root, "space"));
-      await run(source, `create tablespace space location '${join(kit.root, "space")}'`);
-      for (const name of ["dropped", "truncated", "moved", "outdated"]) {
-        await run(source, CREATE_ORDERS.replace("orders", name));
-      }
-      const dropped = await fileOf(source, "dropped");
-      const target = await kit.make("b", QUIET);
-      await clone(target, source);
-      await target.instance.data.recycle({ kind: "scratch" });
-      // Row locks change pages but no row. They precede the backup, so replay cannot make up for a missed block.
-      await run(source, "select from public.outdated for key share");
-
-      const changes = [...CHANGES];
-      const changing = rewriting(async (frame) => {
-        await run(source, ...changes.splice(0, isSpread ? 1 : changes.length));
-        return frame;
-      });
-      await clone(target, source, changing);
-
-      assertEquals(changes, []);
-      if (!isSpread) {
-        assert(!await pathExists(join(target.dataDir, dropped)));
-        assertGreater(8 * MB, (await Deno.stat(join(target.dataDir, await fileOf(source, "orders")))).size);
-      }
-      await assertValidStandby(target, source);
-    }));
+/** Starts a source with the tables that {@linkcode CHANGES} needs, and a target with an outdated clone of it. */
+async function prepareChanges(kit: InstanceKit): Promise<{ source: TestInstance; target: TestInstance }> {
+  const source = await sourceWithOrders(kit);
+  await Deno.mkdir(join(kit.root, "space"));
+  await run(source, `create tablespace space location '${join(kit.root, "space")}'`);
+  for (const name of ["dropped", "truncated", "moved", "outdated"]) {
+    await run(source, CREATE_ORDERS.replace("orders", name));
+  }
+  const target = await kit.make("b", QUIET);
+  await clone(target, source);
+  // Row locks change pages but no row. They precede the backup, so replay cannot make up for a missed block.
+  await run(source, "select from public.outdated for key share");
+  return { source, target };
 }
 
-Deno.test("a corrupt page fails a clone even if the receiver has the same page, and another source repairs it", () =>
+/** Clones in place, and runs the next `perFrame` of the changes before each frame. The first frame is the plan. */
+async function cloneDuringChanges(
+  target: TestInstance,
+  source: TestInstance,
+  { perFrame }: { readonly perFrame: number },
+): Promise<void> {
+  const pending = [...CHANGES];
+  const changing = rewriting(async (frame) => {
+    await run(source, ...pending.splice(0, perFrame));
+    return frame;
+  });
+  await cloneInPlace(target, source, changing);
+  assertEquals(pending, [], "The clone has ended before the last change");
+}
+
+Deno.test("a clone follows tables that change after their files are listed, and before they are read", () =>
   withInstances(async (kit) => {
-    const primary = await sourceWithOrders(kit);
-    const damaged = await kit.standby("s", primary, QUIET);
-    const target = await kit.make("b", QUIET);
-    await clone(target, damaged);
-    const table = await fileOf(primary, "orders");
-    for (const { dataDir } of [damaged, target]) await flipByte(join(dataDir, table), seededRandom(4));
+    const { source, target } = await prepareChanges(kit);
+    const droppedFile = join(target.dataDir, await fileOf(source, "dropped"));
+    const shrunkFile = join(target.dataDir, await fileOf(source, "orders"));
 
-    await assertRejects(() => clone(target, damaged), InstanceError, table);
+    await cloneDuringChanges(target, source, { perFrame: CHANGES.length });
 
-    const { sentBytes, totalBytes } = await clone(target, primary);
-    assertGreater(totalBytes / 4, sentBytes);
-    await assertValidStandby(target, primary);
-  }));
-
-Deno.test("pg_basebackup is used only for a first clone, and a later clone reuses the files of a failed one", {
-  ignore: !PROGRAMS.hasBaseBackup,
-}, () =>
-  withInstances(async (kit) => {
-    const source = await sourceWithOrders(kit);
-    const target = await kit.make("b", QUIET);
-    const { data, rejoin } = target.instance;
-
-    // With the agents' stream cut, only pg_basebackup can succeed. It is not used once there is data.
-    const withoutStream = firstCloneFrom(source, cutBefore("begin"));
-    await rejoin.clone(withoutStream);
-    await assertRejects(() => rejoin.clone(withoutStream), InstanceError, "The link broke");
-
-    // A corrupt page fails pg_basebackup.
-    await data.removeData({ kind: "scratch" });
-    const table = await fileOf(source, "orders");
-    const original = await Deno.readFile(join(source.dataDir, table));
-    await Deno.writeFile(join(source.dataDir, table), original.slice().fill(0xff, 8000, 8050));
-    await assertRejects(() => rejoin.clone(firstCloneFrom(source)), InstanceError, table);
-    assertEquals(await data.inspect(), { kind: "empty" });
-
-    // After the repair, the next clone does not start from scratch.
-    await Deno.writeFile(join(source.dataDir, table), original);
-    const { sentBytes, totalBytes } = await clone(target, source);
-    assertGreater(totalBytes - 8 * MB, sentBytes);
+    assert(!await pathExists(droppedFile));
+    const { size } = await Deno.stat(shrunkFile);
+    assert(size < 8 * MB, `The table of 13 MB still has ${size} bytes`);
     await assertValidStandby(target, source);
   }));
+
+Deno.test("a clone is consistent if tables change while their files are read", () =>
+  withInstances(async (kit) => {
+    const { source, target } = await prepareChanges(kit);
+
+    await cloneDuringChanges(target, source, { perFrame: 1 });
+
+    await assertValidStandby(target, source);
+  }));
+
+Deno.test("a corrupt page that both a standby and its clone have", (t) =>
+  withInstances(async (kit) => {
+    const primary = await sourceWithOrders(kit);
+    const standby = await kit.standby("s", primary, QUIET);
+    const target = await kit.make("b", QUIET);
+    await clone(target, standby);
+    const table = await fileOf(primary, "orders");
+    // The same seed flips the same byte.
+    for (const { dataDir } of [standby, target]) await flipByte(join(dataDir, table), seededRandom(4));
+
+    await t.step("fails a clone from that standby, although no block differs", async () => {
+      await assertRejects(() => clone(target, standby), InstanceError, table);
+    });
+
+    await t.step("is then repaired by a clone from the primary, without a full copy", async () => {
+      const { sentBytes, totalBytes } = await clone(target, primary);
+
+      assert(sentBytes < totalBytes / 4, `It has sent ${sentBytes} of ${totalBytes} bytes`);
+      await assertValidStandby(target, primary);
+    });
+  }));
+
+/** The options of a clone that only pg_basebackup can complete, because pgraft's own stream breaks at once. */
+function onlyByBaseBackup(source: TestInstance): CloneOptions {
+  return firstCloneFrom(source, cutBefore("begin"));
+}
+
+const NEEDS_BASE_BACKUP = { ignore: !PROGRAMS.hasBaseBackup };
+
+Deno.test(
+  "pg_basebackup is used only while the target has no data",
+  NEEDS_BASE_BACKUP,
+  () =>
+    withInstances(async (kit) => {
+      const source = await sourceWithOrders(kit);
+      const { instance } = await kit.make("b", QUIET);
+
+      await instance.rejoin.clone(onlyByBaseBackup(source));
+
+      await assertRejects(() => instance.rejoin.clone(onlyByBaseBackup(source)), InstanceError, "The link broke");
+    }),
+);
+
+Deno.test(
+  "a clone reuses the files of a pg_basebackup that has failed on a corrupt page",
+  NEEDS_BASE_BACKUP,
+  () =>
+    withInstances(async (kit) => {
+      const source = await sourceWithOrders(kit);
+      const target = await kit.make("b", QUIET);
+      const table = await fileOf(source, "orders");
+      const intact = await Deno.readFile(join(source.dataDir, table));
+      // These bytes are in a row near the end of the first page.
+      await Deno.writeFile(join(source.dataDir, table), intact.slice().fill(0xff, 8000, 8050));
+      await assertRejects(() => target.instance.rejoin.clone(firstCloneFrom(source)), InstanceError, table);
+      assertEquals(await target.instance.data.inspect(), { kind: "empty" });
+      await Deno.writeFile(join(source.dataDir, table), intact);
+
+      const { sentBytes, totalBytes } = await clone(target, source);
+
+      const reusedBytes = totalBytes - sentBytes;
+      assertGreater(reusedBytes, 8 * MB);
+      await assertValidStandby(target, source);
+    }),
+);
 
 Deno.test("pg_basebackup uses server-side compression on PostgreSQL 15 and later", {
   ignore: !PROGRAMS.hasBaseBackup || PROGRAMS.major < 15,
@@ -526,8 +662,7 @@ Deno.test("pg_basebackup uses server-side compression on PostgreSQL 15 and later
     const source = await kit.primary("a", { parameters: new Map([["log_replication_commands", "on"]]) });
     const target = await kit.make("b");
 
-    // Without the agents' stream, only pg_basebackup can complete the clone.
-    await target.instance.rejoin.clone(firstCloneFrom(source, cutBefore("begin")));
+    await target.instance.rejoin.clone(onlyByBaseBackup(source));
 
     const serverLog = await Deno.readTextFile(join(source.options.runDir, "server.log"));
     assertStringIncludes(serverLog, "COMPRESSION 'zstd'");

@@ -1,7 +1,25 @@
-import { assertEquals } from "@std/assert";
+/**
+ * Tests `ProcessTracker`, which finds PostgreSQL's processes by their program's name and their working directory. Links
+ * named `postgres` to ordinary programs stand in for the server.
+ *
+ * @module
+ */
+import { assert, assertEquals } from "@std/assert";
+import { listNames } from "../../base/mod.ts";
 import { waitUntil } from "../kits/pg/instance/instance_kit.ts";
 import { holdsWithin } from "../../pg/instance/host/polling.ts";
 import { KILL_TIMEOUT_MS, ProcessTracker } from "../../pg/instance/host/processes.ts";
+
+interface DataDir extends AsyncDisposable {
+  readonly path: string;
+}
+
+/** Creates a temporary directory in which `postgres` is a link to this program. */
+async function createDataDir(program: string): Promise<DataDir> {
+  const path = await Deno.realPath(await Deno.makeTempDir({ prefix: "pgraft-occupants-" }));
+  await Deno.symlink(program, `${path}/postgres`);
+  return { path, [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }) };
+}
 
 interface Sleeper extends AsyncDisposable {
   hasEnded(): boolean;
@@ -33,53 +51,73 @@ function sleepIn(directory: string): Sleeper {
   };
 }
 
-Deno.test("ProcessTracker finds and kills the processes in a data directory, including later ones (R23)", async () => {
-  const root = await Deno.makeTempDir({ prefix: "pgraft-occupants-" });
-  try {
-    await Deno.symlink("/bin/sleep", `${root}/postgres`);
-    const tracker = new ProcessTracker(root);
-    assertEquals(tracker.isAnyRunning(), false);
-
-    await using first = sleepIn(root);
-    assertEquals(tracker.isAnyRunning(), true);
-
-    await using second = sleepIn(root);
-    // kill() returns whether any process remains. That is a race here, so it is ignored.
-    tracker.kill();
-    await waitUntil("both processes have exited", () => first.hasEnded() && second.hasEnded());
-
-    await using third = sleepIn(root);
-    await waitUntil("no process is left", () => !tracker.kill());
-    await waitUntil("the third process has exited", third.hasEnded);
-    assertEquals(tracker.isAnyRunning(), false);
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
-});
-
-Deno.test("ProcessTracker kills all processes before any can notice that another has died (T40)", async () => {
-  const root = await Deno.realPath(await Deno.makeTempDir());
-  await Deno.symlink("/bin/sh", `${root}/postgres`);
-  // As in PostgreSQL, each child has a session of its own, and watches a pipe that only the parent holds.
-  const child = "setsid ./postgres -c 'echo; read line; : >noticed' <pipe 3>&- &";
-  const count = 40;
-  const parent = new Deno.Command(`${root}/postgres`, {
-    args: ["-c", `mkfifo pipe; exec 3<>pipe; ${child.repeat(count)} wait`],
-    cwd: root,
+/**
+ * Starts a shell as `postgres`, and waits for its children to start. As in PostgreSQL, each child has a session of its
+ * own, and watches a pipe that only the parent holds. If it sees the parent die, it creates the file `noticed`.
+ */
+async function startWatchfulFamily(directory: string): Promise<Deno.ChildProcess> {
+  // Many children make it likely that one would win the race against a careless kill.
+  const childCount = 40;
+  const startChild = "setsid ./postgres -c 'echo; read line; : >noticed' <pipe 3>&- &";
+  const parent = new Deno.Command(`${directory}/postgres`, {
+    args: ["-c", `mkfifo pipe; exec 3<>pipe; ${startChild.repeat(childCount)} wait`],
+    cwd: directory,
     stdout: "piped",
   }).spawn();
+
   // Each child prints one newline when it has started.
   let started = 0;
-  for await (const lines of parent.stdout) {
-    started += lines.length;
-    if (started === count) break;
+  for await (const newlines of parent.stdout) {
+    started += newlines.length;
+    if (started === childCount) break;
   }
+  return parent;
+}
 
-  const tracker = new ProcessTracker(root);
-  assertEquals(await holdsWithin(KILL_TIMEOUT_MS, () => !tracker.kill()), true);
+Deno.test("isAnyRunning() notices a process that has started since its last call (R23)", async () => {
+  await using dataDir = await createDataDir("/bin/sleep");
+  const tracker = new ProcessTracker(dataDir.path);
+  assertEquals(tracker.isAnyRunning(), false);
+
+  await using _sleeper = sleepIn(dataDir.path);
+
+  assertEquals(tracker.isAnyRunning(), true);
+});
+
+Deno.test("kill() also kills a process that has started since the last scan (R23)", async () => {
+  await using dataDir = await createDataDir("/bin/sleep");
+  const tracker = new ProcessTracker(dataDir.path);
+  await using known = sleepIn(dataDir.path);
+  assert(tracker.isAnyRunning());
+  await using later = sleepIn(dataDir.path);
+
+  tracker.kill();
+
+  await waitUntil("both processes have exited", () => known.hasEnded() && later.hasEnded());
+});
+
+Deno.test("repeated calls of kill() end a process that has started after the first call (R23)", async () => {
+  await using dataDir = await createDataDir("/bin/sleep");
+  const tracker = new ProcessTracker(dataDir.path);
+  await using first = sleepIn(dataDir.path);
+  tracker.kill();
+  await waitUntil("the first process has exited", first.hasEnded);
+  await using later = sleepIn(dataDir.path);
+
+  await waitUntil("kill() reports that no process remains", () => !tracker.kill());
+
+  await waitUntil("the later process has exited", later.hasEnded);
+  assertEquals(tracker.isAnyRunning(), false);
+});
+
+Deno.test("kill() ends all processes before any can notice that another has died (T40)", async () => {
+  await using dataDir = await createDataDir("/bin/sh");
+  const parent = await startWatchfulFamily(dataDir.path);
+  const tracker = new ProcessTracker(dataDir.path);
+
+  const areAllGone = await holdsWithin(KILL_TIMEOUT_MS, () => !tracker.kill());
+
+  assert(areAllGone);
   await parent.status;
-
-  // No child has created the file `noticed`.
-  assertEquals((await Array.fromAsync(Deno.readDir(root))).map(({ name }) => name).sort(), ["pipe", "postgres"]);
-  await Deno.remove(root, { recursive: true });
+  assertEquals((await listNames(dataDir.path)).toSorted(), ["pipe", "postgres"], "A child has created `noticed`");
 });

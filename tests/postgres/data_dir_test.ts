@@ -1,36 +1,53 @@
+/**
+ * Before a clone, `setAside()` renames the data directory to `.pgraft-old`, unless an older one already has that name.
+ * `dropOld()` deletes `.pgraft-old`. A half-deleted directory must never be kept in place of a complete one.
+ *
+ * @module
+ */
 import { assertEquals, assertRejects } from "@std/assert";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { listNames, logDestructionTo } from "../../base/mod.ts";
-import { withInstances } from "../kits/pg/instance/instance_kit.ts";
+import { type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
 
-const REASON = { kind: "scratch" } as const;
+/** Whatever deletes data must be told why that is safe. This reason says that the data is of no value. */
+const SCRATCH = { kind: "scratch" } as const;
 
-/** Makes the first deletion after that of a `pg_wal` fail, as a crash would. */
-function crashAfterWal(): Disposable {
+/** Creates a data directory and an older one, each with only `pg_wal`, and crashes while deleting the older. */
+async function crashWhileDroppingOld({ instance, dataDir }: TestInstance): Promise<void> {
+  await Deno.mkdir(join(dataDir, "pg_wal"), { recursive: true });
+  await Deno.mkdir(join(`${dataDir}.pgraft-old`, "pg_wal"), { recursive: true });
+
+  // Each deletion is logged before it happens, so a log that throws stops the deletion that follows pg_wal's.
   let isWalGone = false;
   logDestructionTo((_level, _code, message) => {
     if (isWalGone) throw new Error("Crashed");
     isWalGone = message.includes("/pg_wal");
   });
-  return { [Symbol.dispose]: () => logDestructionTo(null) };
+  try {
+    await assertRejects(() => instance.data.dropOld(SCRATCH), Error, "Crashed");
+  } finally {
+    logDestructionTo(null);
+  }
 }
 
 Deno.test("setAside() keeps the complete data directory after an interrupted removal of an older one (R29)", () =>
   withInstances(async (kit) => {
-    const { data } = (await kit.make("a")).instance;
-    const old = `${data.path}.pgraft-old`;
-    for (const path of [data.path, old]) await Deno.mkdir(join(path, "pg_wal"), { recursive: true });
+    const server = await kit.make("a");
+    await crashWhileDroppingOld(server);
 
-    // The removal of the older directory crashes after it has deleted pg_wal.
-    {
-      using _crash = crashAfterWal();
-      await assertRejects(() => data.dropOld(REASON), Error, "Crashed");
-    }
+    await server.instance.data.setAside(SCRATCH);
 
-    // That remnant must not be kept in place of the complete directory.
-    await data.setAside(REASON);
-    assertEquals(await listNames(old), ["pg_wal"]);
+    assertEquals(await listNames(`${server.dataDir}.pgraft-old`), ["pg_wal"]);
+  }));
 
-    await data.dropOld(REASON);
-    assertEquals((await listNames(dirname(old))).filter((name) => name.includes(".pgraft-")), []);
+Deno.test("dropOld() also deletes the remains of an interrupted removal (R29)", () =>
+  withInstances(async (kit) => {
+    const server = await kit.make("a");
+    await crashWhileDroppingOld(server);
+    await server.instance.data.setAside(SCRATCH);
+
+    await server.instance.data.dropOld(SCRATCH);
+
+    const leftovers = (await listNames(kit.root)).filter((name) => name.includes(".pgraft-"));
+    assertEquals(leftovers, []);
   }));

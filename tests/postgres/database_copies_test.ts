@@ -6,47 +6,82 @@
  */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { parseLsn, present } from "../../base/mod.ts";
-import { PROGRAMS, withInstances } from "../kits/pg/instance/instance_kit.ts";
+import { type InstanceKit, PROGRAMS, type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import { readControl } from "../../pg/instance/host/control_file.ts";
 import { findDamagedDatabase } from "../../pg/instance/wal/database_copies.ts";
 
-const USED_TEMPLATE_CHANGED = /used as a template, and then changed or dropped/;
-
+const TEMPLATE_CHANGED = /used as a template, and then changed or dropped/;
 const TIMEOUT_MS = 60_000;
-const STRATEGY = PROGRAMS.major < 15 ? "" : "strategy file_copy";
+/** Before PostgreSQL 15, copying files is the only strategy, and has no clause. */
+const FILE_COPY = PROGRAMS.major < 15 ? "" : "strategy file_copy";
 
-/** What runs after the database `model` was used as a template. The last case drops it. */
-const CASES: readonly (readonly [database: string, sql: string, damage: RegExp | null])[] = [
-  ["postgres", "create table public.other as select 1", null],
-  ["model", "insert into public.empty values (1)", USED_TEMPLATE_CHANGED],
-  ["model", "set local wal_compression = off; delete from public.filled where id = 1", USED_TEMPLATE_CHANGED],
-  ["model", "set local wal_compression = on; delete from public.filled where id = 2", USED_TEMPLATE_CHANGED],
-  ["postgres", "drop database model", USED_TEMPLATE_CHANGED],
-];
+interface Copy {
+  readonly server: TestInstance;
+  /** The WAL position just before the copy. */
+  readonly startLsn: number;
+}
 
-Deno.test("findDamagedDatabase() detects a template that was changed or dropped after its files were copied", () =>
+async function runIn<Row>({ instance }: TestInstance, database: string, sql: string): Promise<Row[]> {
+  const session = await instance.open({ database, timeoutMs: TIMEOUT_MS });
+  return await session.run<Row>(sql, [], TIMEOUT_MS).finally(() => session.end());
+}
+
+/** Starts a server, and copies its database `model`, which has the tables `empty` and `filled`. */
+async function copyModel(kit: InstanceKit): Promise<Copy> {
+  const server = await kit.primary("a");
+  await runIn(server, "postgres", "create database model");
+  await runIn(server, "model", "create table public.empty (id int)");
+  await runIn(server, "model", "create table public.filled as select generate_series(1, 9) as id");
+
+  const [start] = await runIn<{ lsn: string }>(server, "postgres", "select pg_current_wal_insert_lsn()::text as lsn");
+  await runIn(server, "postgres", `create database duplicate template model ${FILE_COPY}`);
+  return { server, startLsn: present(parseLsn(start?.lsn ?? ""), "an LSN") };
+}
+
+/** Searches the WAL since just before the copy. Returns a description of the damage, or null. */
+async function findDamage({ server: { dataDir }, startLsn }: Copy): Promise<string | null> {
+  const control = await readControl(dataDir);
+  assert(control.ok);
+  const wal = { source: dataDir, segmentBytes: control.value.segmentBytes, startLsn, major: PROGRAMS.major };
+  return await findDamagedDatabase(wal, undefined);
+}
+
+Deno.test("findDamagedDatabase() ignores a change in another database", () =>
   withInstances(async (kit) => {
-    const { instance, dataDir } = await kit.primary("a");
-    const run = async (database: string, sql: string): Promise<{ lsn: string }[]> => {
-      const session = await instance.open({ database, timeoutMs: TIMEOUT_MS });
-      return await session.run<{ lsn: string }>(sql, [], TIMEOUT_MS).finally(() => session.end());
-    };
-    const control = await readControl(dataDir);
-    assert(control.ok);
+    const copy = await copyModel(kit);
 
-    await run("postgres", "create database model");
-    await run("model", "create table public.empty (id int)");
-    await run("model", "create table public.filled as select generate_series(1, 9) as id");
+    await runIn(copy.server, "postgres", "create table public.other as select 1");
 
-    for (const [index, [database, sql, expected]] of CASES.entries()) {
-      const [start] = await run("postgres", "select pg_current_wal_insert_lsn()::text as lsn");
-      await run("postgres", `create database copy${index} template model ${STRATEGY}`);
-      await run(database, sql);
+    assertEquals(await findDamage(copy), null);
+  }));
 
-      const startLsn = present(parseLsn(start?.lsn ?? ""), "an LSN");
-      const wal = { source: dataDir, segmentBytes: control.value.segmentBytes, startLsn, major: PROGRAMS.major };
-      const damage = await findDamagedDatabase(wal, undefined);
-      if (expected === null) assertEquals(damage, null, sql);
-      else assertMatch(damage ?? "", expected, sql);
-    }
+Deno.test("findDamagedDatabase() detects an insert into a new page of the template", () =>
+  withInstances(async (kit) => {
+    const copy = await copyModel(kit);
+
+    await runIn(copy.server, "model", "insert into public.empty values (1)");
+
+    assertMatch(await findDamage(copy) ?? "", TEMPLATE_CHANGED);
+  }));
+
+// The first change to an existing page logs an image of it, whose header is longer if it is compressed.
+for (const compression of ["off", "on"]) {
+  Deno.test(`findDamagedDatabase() detects a change to an existing page with wal_compression ${compression}`, () =>
+    withInstances(async (kit) => {
+      const copy = await copyModel(kit);
+
+      const change = `set local wal_compression = ${compression}; delete from public.filled where id = 1`;
+      await runIn(copy.server, "model", change);
+
+      assertMatch(await findDamage(copy) ?? "", TEMPLATE_CHANGED);
+    }));
+}
+
+Deno.test("findDamagedDatabase() detects that the template was dropped", () =>
+  withInstances(async (kit) => {
+    const copy = await copyModel(kit);
+
+    await runIn(copy.server, "postgres", "drop database model");
+
+    assertMatch(await findDamage(copy) ?? "", TEMPLATE_CHANGED);
   }));

@@ -1,6 +1,7 @@
 /**
  * An extension's script runs as a superuser, so a database's owner must not be able to plant objects in the schema that
- * it uses. A "trap" is a function of the owner's that records when a superuser runs it.
+ * it uses. `HOSTILE` names such an owner, and their database. Their function `trap()` records each statement that runs
+ * it as a superuser, and `takeSprungTraps()` returns those statements.
  *
  * @module
  */
@@ -14,6 +15,7 @@ import { needing } from "../kits/programs.ts";
 /** Its control file names the schema `tiger`, and its script calls functions without their schema. */
 const GEOCODER = "postgis_tiger_geocoder";
 
+/** The geocoder's schema, with trapped namesakes of the types and functions that its script uses. */
 const PLANTED_SCHEMA = `
 create schema tiger;
 create domain tiger.geometry as public.geometry;
@@ -21,11 +23,29 @@ create domain tiger.text as pg_catalog.text check (public.trap());
 create function tiger.soundex(varchar) returns pg_catalog.text language plpgsql immutable
   as 'begin perform public.trap(); return null; end'`;
 
-function addExtension(instance: Parameters<typeof changeCatalog>[0], name: string): Promise<null> {
+type Server = Parameters<typeof changeCatalog>[0];
+
+function addExtension(instance: Server, name: string): Promise<null> {
   return changeCatalog(instance, { kind: "create_extension", name, database: HOSTILE });
 }
 
-/** Defines a test that is skipped if PostGIS is not installed. */
+/** Wraps a server so that the owner plants the schema after pgraft's check, just before CREATE EXTENSION. */
+function plantingAtLastMoment(primary: TestInstance): Server {
+  return {
+    open: async (options) => {
+      const connection = await primary.instance.open(options);
+      const run = connection.run.bind(connection);
+      connection.run = async (statement, ...rest) => {
+        if (statement.includes("create extension")) await runAsOwner(primary, PLANTED_SCHEMA);
+        return await run(statement, ...rest);
+      };
+      return connection;
+    },
+    barrier: () => Promise.reject(new Error("A refused change does not wait for replication")),
+  };
+}
+
+/** Defines a test on a primary whose hostile database has PostGIS. It is skipped if the server lacks the geocoder. */
 function testWithPostgis(behavior: string, test: (primary: TestInstance) => Promise<void>): void {
   const { name, ignore } = needing(behavior, "psql");
   Deno.test(name, { ignore }, (t) =>
@@ -58,19 +78,9 @@ testWithPostgis("an extension is refused if the database's owner has created its
 });
 
 testWithPostgis("an extension is refused if the owner creates its schema just after the check", async (primary) => {
-  const { instance } = primary;
-  // Intercept the connection, to plant the schema between the check and CREATE EXTENSION.
-  const open: typeof instance.open = async (options) => {
-    const connection = await instance.open(options);
-    const run = connection.run.bind(connection);
-    connection.run = async (statement, ...rest) => {
-      if (statement.includes("create extension")) await runAsOwner(primary, PLANTED_SCHEMA);
-      return await run(statement, ...rest);
-    };
-    return connection;
-  };
+  const server = plantingAtLastMoment(primary);
 
-  const error = await assertRejects(() => addExtension({ open, barrier: () => Promise.reject() }, GEOCODER), Error);
+  const error = await assertRejects(() => addExtension(server, GEOCODER), Error);
 
   assertEquals(await takeSprungTraps(primary), []);
   assertStringIncludes(error.message, 'schema "tiger" already exists');

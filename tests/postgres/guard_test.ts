@@ -1,6 +1,7 @@
 /**
- * Tests the guard: a small process that stops PostgreSQL if pgraft's agent dies, so that no unsupervised primary keeps
- * accepting writes. A new agent takes over from an old guard by replacing its token file.
+ * Tests the guard: a small process that stops PostgreSQL if its agent (the pgraft process) dies, so that no
+ * unsupervised primary keeps accepting writes. A new guard takes over from an old one by replacing its token file.
+ * `processes.isOccupied()` tells whether any PostgreSQL process runs in the data directory.
  *
  * @module
  */
@@ -18,6 +19,7 @@ import { GUARD_TAKEOVER_FILE } from "../../pg/instance/server/guard.ts";
 import type { Postmaster } from "../../pg/instance/server/postmaster.ts";
 import { auxiliaryProcesses, listTitles, titleOf } from "../../pg/instance/host/processes.ts";
 
+/** How long after its agent's death a guard stops PostgreSQL. */
 const GRACE_MS = 300;
 
 /** The source of an agent that starts a guard, prints "guarded", and runs until it is killed. */
@@ -32,6 +34,7 @@ Deno.stdout.writeSync(new TextEncoder().encode("guarded"));
 setInterval(() => {}, 1000);
 `;
 
+/** Starts an agent in a process of its own, and waits until its guard runs. */
 async function startAgent(kit: InstanceKit, server: TestInstance): Promise<Deno.ChildProcess> {
   const script = `${kit.root}/agent.ts`;
   await Deno.writeTextFile(script, AGENT);
@@ -76,6 +79,11 @@ function countGuards(server: TestInstance): number {
   }).length;
 }
 
+/** A process that has exited has no working directory, even while it is a zombie. */
+function isAlive(pid: number): boolean {
+  return cwdOf(pid) !== null;
+}
+
 async function kill(agent: Deno.ChildProcess): Promise<void> {
   agent.kill("SIGKILL");
   await agent.status;
@@ -97,8 +105,7 @@ Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
   withInstances(async (kit) => {
     const server = await startServer(kit);
     const agent = await startAgent(kit, server);
-    const postmaster = await server.instance.processes.postmaster();
-    assert(postmaster !== null);
+    const postmaster = await postmasterOf(server);
     Deno.kill(postmaster.pid, "SIGSTOP");
 
     await kill(agent);
@@ -107,26 +114,34 @@ Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
     await waitUntil("the guard has exited", () => countGuards(server) === 0);
   }));
 
-Deno.test("a guard that another has replaced leaves PostgreSQL running (R8)", () =>
+Deno.test("a guard that another has replaced leaves PostgreSQL running when its agent is killed (R8)", () =>
   withInstances(async (kit) => {
     const server = await startServer(kit);
     const agent = await startAgent(kit, server);
-    const guard = await server.instance.processes.startGuard({
-      graceMs: LIMIT_MS,
-      postmaster: await postmasterOf(server),
-    });
+    const postmaster = await postmasterOf(server);
+    const successor = await server.instance.processes.startGuard({ graceMs: LIMIT_MS, postmaster });
+    kit.defer(() => successor.release());
     assertEquals(countGuards(server), 2);
 
     await kill(agent);
-    await waitUntil("the former guard has exited", () => countGuards(server) === 1);
-    assert(await server.instance.processes.postmaster() !== null);
 
-    await guard.release();
-    assertEquals(countGuards(server), 0);
-    assert(await server.instance.processes.postmaster() !== null);
+    await waitUntil("the former guard has exited", () => countGuards(server) === 1);
+    assertEquals(await server.instance.processes.postmaster(), postmaster);
   }));
 
-Deno.test("a guard whose token can't be written exits and leaves PostgreSQL running (R8)", () =>
+Deno.test("a released guard leaves PostgreSQL running (R8)", () =>
+  withInstances(async (kit) => {
+    const server = await startServer(kit);
+    const postmaster = await postmasterOf(server);
+    const guard = await server.instance.processes.startGuard({ graceMs: LIMIT_MS, postmaster });
+
+    await guard.release();
+
+    assertEquals(countGuards(server), 0);
+    assertEquals(await server.instance.processes.postmaster(), postmaster);
+  }));
+
+Deno.test("a guard whose token cannot be written leaves PostgreSQL running (R8)", () =>
   withInstances(async (kit) => {
     const server = await startServer(kit);
     const { processes, data } = server.instance;
@@ -135,7 +150,8 @@ Deno.test("a guard whose token can't be written exits and leaves PostgreSQL runn
     const postmaster = await postmasterOf(server);
 
     await assertRejects(() => processes.startGuard({ graceMs: GRACE_MS, postmaster }));
-    await waitUntil("the guard has exited", () => countGuards(server) === 0 || !processes.isOccupied());
+
+    await waitUntil("the guard or PostgreSQL has exited", () => countGuards(server) === 0 || !processes.isOccupied());
     assert(processes.isOccupied(), "PostgreSQL was stopped");
   }));
 
@@ -163,17 +179,18 @@ Deno.test("the guard kills the children of its dead postmaster, and no other pro
     const agent = await startAgent(kit, server);
     await using shell = await runInDataDir(kit, server, "bash");
     const orphan = present(auxiliaryProcesses(listTitles(server.dataDir), "startup")[0], "the startup process");
+    // Frozen, the child cannot exit by itself when its postmaster dies.
     Deno.kill(orphan.pid, "SIGSTOP");
     Deno.kill((await postmasterOf(server)).pid, "SIGKILL");
 
     await kill(agent);
 
     await waitUntil("the guard has exited", () => countGuards(server) === 0);
-    // A process that has exited has no working directory.
-    assertEquals([cwdOf(orphan.pid), cwdOf(shell.pid)], [null, server.dataDir]);
+    assert(!isAlive(orphan.pid));
+    assert(isAlive(shell.pid));
   }));
 
-Deno.test("other programs in the data directory survive a stop and do not block a start (R23)", () =>
+Deno.test("other programs in the data directory survive a stop (R23)", () =>
   withInstances(async (kit) => {
     const server = await startServer(kit);
     await using shell = await runInDataDir(kit, server, "bash");
@@ -181,19 +198,35 @@ Deno.test("other programs in the data directory survive a stop and do not block 
 
     await server.instance.stop("fast");
     await server.instance.processes.killAll();
+
+    assert(isAlive(shell.pid));
+    assert(isAlive(client.pid));
+  }));
+
+Deno.test("other programs in the data directory do not count as a running server (R23)", () =>
+  withInstances(async (kit) => {
+    const server = await kit.initialized("a");
+    await server.instance.files.render(STANDALONE);
+    await using shell = await runInDataDir(kit, server, "bash");
+    await using client = await runInDataDir(kit, server, "psql");
+
+    // Both calls throw if a server runs.
     server.instance.data.requireStopped("rewind");
     await server.instance.start();
 
-    assertEquals([cwdOf(shell.pid), cwdOf(client.pid)], [server.dataDir, server.dataDir]);
+    assert(isAlive(shell.pid));
+    assert(isAlive(client.pid));
   }));
 
-Deno.test("a stop kills postgres and pg_rewind even if their binaries were replaced (R23)", () =>
-  withInstances(async (kit) => {
-    const server = await kit.initialized("a");
-    for (const name of ["postgres", "pg_rewind"]) {
-      await using orphan = await runInDataDir(kit, server, name);
-      assert(server.instance.processes.isOccupied(), name);
+for (const program of ["postgres", "pg_rewind"]) {
+  Deno.test(`a stop kills ${program} even if its binary was replaced (R23)`, () =>
+    withInstances(async (kit) => {
+      const server = await kit.initialized("a");
+      await using orphan = await runInDataDir(kit, server, program);
+      assert(server.instance.processes.isOccupied());
+
       await server.instance.stop("immediate");
+
       assertEquals((await orphan.status).signal, "SIGKILL");
-    }
-  }));
+    }));
+}

@@ -1,123 +1,199 @@
-import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+/**
+ * Tests how the user's pg_hba rules are validated. The configured ("wanted") rules replace the last valid ("accepted")
+ * set only as a whole, because skipping one invalid rule could grant access by accident. A "fault" says why they are
+ * invalid.
+ *
+ * @module
+ */
+import { assertEquals, assertMatch, assertNotMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import { type InstanceKit, PROGRAMS, STANDALONE, withInstances } from "../kits/pg/instance/instance_kit.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { checkPostgresConfig } from "../../pg/instance/config/node_config_check.ts";
-import { rulesToOpen, type UserRules } from "../../pg/instance/config/user_rules.ts";
+import { type RulesFault, rulesToOpen } from "../../pg/instance/config/user_rules.ts";
 import { withoutPasswords } from "../../pg/instance/config/hba.ts";
 import { SETTINGS } from "../wording/patterns/settings.ts";
 
-const GOOD: NamedHbaRule = { name: "all", rule: "host all all 127.0.0.1/32 trust" };
+const LOCAL: NamedHbaRule = { name: "all", rule: "host all all 127.0.0.1/32 trust" };
 const TLS: NamedHbaRule = { name: "tls", rule: "hostssl all all all reject" };
-const BAD: NamedHbaRule = { name: "office", rule: "host shop app 10.0.0.0/33 scram-sha-256" };
+/** An IPv4 mask has at most 32 bits. */
+const INVALID: NamedHbaRule = { name: "office", rule: "host shop app 10.0.0.0/33 scram-sha-256" };
 
-/** Simulates a node's start with these rules. Returns those that reach pg_hba.conf, and the validation's error. */
-async function restartWith(
-  kit: InstanceKit,
-  hbaRules: NamedHbaRule[],
-): Promise<{ readonly rules: string[]; readonly fault: RulesFault | null }> {
-  const server = await kit.make("a", { hbaRules });
-  const fault = await server.instance.files.validateWantedRules();
-  await server.instance.files.render({ ...STANDALONE, hba: "open" });
-  const text = await Deno.readTextFile(`${server.dataDir}/pgraft_hba.conf`);
-  const rules = [GOOD, TLS, BAD].map(({ rule }) => rule);
-  return { rules: rules.filter((rule) => text.includes(rule)), fault };
+interface Start {
+  /** Which of the three rules above are in the server's file, in the order above. */
+  readonly applied: NamedHbaRule[];
+  readonly fault: RulesFault | null;
 }
 
-interface RulesFault {
-  readonly why: string;
-  readonly blocksAllClients: boolean;
+/** Simulates a start of the node "a" with these rules. */
+async function startWith(kit: InstanceKit, hbaRules: NamedHbaRule[]): Promise<Start> {
+  const { instance, dataDir } = await kit.make("a", { hbaRules });
+  const fault = await instance.files.validateWantedRules();
+  await instance.files.render({ ...STANDALONE, hba: "open" });
+  const text = await Deno.readTextFile(`${dataDir}/pgraft_hba.conf`);
+  return { applied: [LOCAL, TLS, INVALID].filter(({ rule }) => text.includes(rule)), fault };
 }
 
-Deno.test("an invalid rule set is not applied, and the last valid one stays in effect across restarts", () =>
+Deno.test("invalid rules block all clients if there is no earlier valid set", () =>
   withInstances(async (kit) => {
     await kit.initialized("a");
 
-    // With no earlier valid set, no client can log in.
-    const withoutValidRules = await restartWith(kit, [BAD]);
-    assertEquals([withoutValidRules.rules, withoutValidRules.fault?.blocksAllClients], [[], true]);
+    const { applied, fault } = await startWith(kit, [INVALID]);
 
-    const withValidRules = await restartWith(kit, [TLS, GOOD]);
-    assertEquals(withValidRules, { rules: [GOOD.rule, TLS.rule], fault: null });
-
-    // No part of an invalid set is applied, even at the second start.
-    for (let start = 0; start < 2; start++) {
-      const { rules, fault } = await restartWith(kit, [GOOD, BAD]);
-      assertEquals([rules, fault?.blocksAllClients], [[GOOD.rule, TLS.rule], false]);
-      assertMatch(fault?.why ?? "", SETTINGS.officeRuleInvalid);
-    }
-
-    assertEquals((await restartWith(kit, [GOOD])).rules, [GOOD.rule]);
+    assertEquals(applied, []);
+    assertEquals(fault?.blocksAllClients, true);
   }));
 
-Deno.test("rulesToOpen() lets a new primary accept clients without waiting for PostgreSQL to validate the rules", () => {
-  const fault = { why: "", blocksAllClients: true };
-  const rulesFor = (rules: Partial<UserRules>): readonly NamedHbaRule[] =>
-    rulesToOpen({ wanted: { version: 2, rules: [GOOD] }, accepted: null, fault: null, ...rules });
+Deno.test("valid rules are applied after invalid ones", () =>
+  withInstances(async (kit) => {
+    await kit.initialized("a");
+    await startWith(kit, [INVALID]);
 
-  assertEquals(rulesFor({}), [GOOD]);
-  assertEquals(rulesFor({ accepted: { version: 1, rules: [TLS] } }), [TLS]);
-  assertEquals(rulesFor({ fault }), []);
-  assertEquals(rulesFor({ wanted: { version: 2, rules: [{ name: "two", rule: "local\nlocal" }] } }), []);
+    const { applied, fault } = await startWith(kit, [TLS, LOCAL]);
+
+    assertEquals(applied, [LOCAL, TLS]);
+    assertEquals(fault, null);
+  }));
+
+Deno.test("the last valid set stays in effect at every start with an invalid one", () =>
+  withInstances(async (kit) => {
+    await kit.initialized("a");
+    await startWith(kit, [TLS, LOCAL]);
+
+    const first = await startWith(kit, [LOCAL, INVALID]);
+    const second = await startWith(kit, [LOCAL, INVALID]);
+
+    for (const { applied, fault } of [first, second]) {
+      assertEquals(applied, [LOCAL, TLS]);
+      assertEquals(fault?.blocksAllClients, false);
+      assertMatch(fault?.why ?? "", SETTINGS.officeRuleInvalid);
+    }
+  }));
+
+Deno.test("a corrected set replaces the last valid one", () =>
+  withInstances(async (kit) => {
+    await kit.initialized("a");
+    await startWith(kit, [TLS, LOCAL]);
+    await startWith(kit, [LOCAL, INVALID]);
+
+    const { applied } = await startWith(kit, [LOCAL]);
+
+    assertEquals(applied, [LOCAL]);
+  }));
+
+const WANTED = { version: 2, rules: [LOCAL] };
+
+Deno.test("rulesToOpen() uses unvalidated rules if there are no others, so that a new primary need not wait", () => {
+  assertEquals(rulesToOpen({ wanted: WANTED, accepted: null, fault: null }), [LOCAL]);
 });
 
-Deno.test("withoutPasswords() redacts the parts of a pg_hba.conf error that may be secret", () => {
-  const list = "could not parse RADIUS secrets list";
-  assertEquals(withoutPasswords(`${list} "a"b`), `${list} …b`);
+Deno.test("rulesToOpen() prefers accepted rules to unvalidated ones", () => {
+  const accepted = { version: 1, rules: [TLS] };
 
-  const option = "authentication option not in name=value format";
-  assertEquals(withoutPasswords(`${option}: a`), `${option}: …`);
+  assertEquals(rulesToOpen({ wanted: WANTED, accepted, fault: null }), [TLS]);
+});
 
-  const mask = `invalid CIDR mask in address "10.0.0.0/33"`;
-  assertEquals(withoutPasswords(mask), mask);
+Deno.test("rulesToOpen() uses no rules that PostgreSQL has rejected", () => {
+  const fault = { why: "", blocksAllClients: true };
+
+  assertEquals(rulesToOpen({ wanted: WANTED, accepted: null, fault }), []);
+});
+
+Deno.test("rulesToOpen() uses no unvalidated rule with a line break", () => {
+  const wanted = { version: 2, rules: [{ name: "two", rule: "local\nlocal" }] };
+
+  assertEquals(rulesToOpen({ wanted, accepted: null, fault: null }), []);
+});
+
+Deno.test("withoutPasswords() redacts the quoted text in an error about secrets", () => {
+  assertEquals(
+    withoutPasswords('could not parse RADIUS secrets list "a"b'),
+    "could not parse RADIUS secrets list …b",
+  );
+});
+
+Deno.test("withoutPasswords() redacts a malformed option, which may be part of a password", () => {
+  assertEquals(
+    withoutPasswords("authentication option not in name=value format: a"),
+    "authentication option not in name=value format: …",
+  );
+});
+
+Deno.test("withoutPasswords() keeps an error that cannot contain a secret", () => {
+  const error = 'invalid CIDR mask in address "10.0.0.0/33"';
+
+  assertEquals(withoutPasswords(error), error);
 });
 
 Deno.test("initialize() creates no database if its rules would lock out every client", () =>
   withInstances(async (kit) => {
-    const { instance } = await kit.make("a", { hbaRules: [GOOD, BAD] });
+    const { instance } = await kit.make("a", { hbaRules: [LOCAL, INVALID] });
+
     await assertRejects(
       () => instance.bootstrap.initialize(),
       Error,
       "not created because no client could log in. Correct the rule",
     );
+
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
-Deno.test("checkPostgresConfig() names each invalid parameter and rule, without needing a data directory", () =>
+Deno.test("checkPostgresConfig() names everything that is invalid, without needing a data directory", () =>
   withInstances(async ({ root }) => {
-    const malformed = ["host all all", "host all all all scram"];
     const faults = await checkPostgresConfig(PROGRAMS, {
       dataDir: `${root}/none`,
+      // The first belongs to pgraft, and the second is misspelled.
       parameters: new Map([["port", "5433"], ["max_conections", "5"]]),
-      hbaRules: [GOOD, BAD, ...malformed.map((rule) => ({ name: rule, rule }))],
+      hbaRules: [
+        LOCAL,
+        INVALID,
+        { name: "too_short", rule: "host all all" },
+        { name: "unknown_method", rule: "host all all all scram" },
+      ],
     });
 
     assertEquals(faults.map((fault) => `${fault.of} ${fault.name}`), [
       "parameters port",
       "parameters max_conections",
       "hba office",
-      "hba host all all",
-      "hba host all all all scram",
+      "hba too_short",
+      "hba unknown_method",
     ]);
-
-    const [multilineFault] = await checkPostgresConfig(PROGRAMS, {
-      dataDir: `${root}/none`,
-      parameters: new Map(),
-      hbaRules: [{ name: "two", rule: "local all all a\nb" }],
-    });
-    assertMatch(multilineFault?.why ?? "", /more than one line/);
   }));
 
-Deno.test("a user name map is written to pg_ident.conf, unless PostgreSQL would reject it", () =>
+Deno.test("checkPostgresConfig() rejects a rule with a line break", () =>
+  withInstances(async ({ root }) => {
+    const hbaRules = [{ name: "two", rule: "local all all a\nb" }];
+
+    const [fault] = await checkPostgresConfig(PROGRAMS, { dataDir: `${root}/none`, parameters: new Map(), hbaRules });
+
+    assertMatch(fault?.why ?? "", /more than one line/);
+  }));
+
+// A rule that begins with "map" is a user name map.
+Deno.test("a user name map is written to the ident file, and not among the pg_hba rules", () =>
   withInstances(async (kit) => {
     const { dataDir } = await kit.initialized("a");
-    /** Returns the validation's error, or else the text of the ident file. */
-    const applyMap = async (rule: string): Promise<string> => {
-      const { fault } = await restartWith(kit, [GOOD, { name: "staff", rule }]);
-      return fault?.why ?? await Deno.readTextFile(`${dataDir}/pgraft_ident.conf`);
-    };
 
-    assertMatch(await applyMap("map staff /^(.*)@shop$ \\1"), /^staff \/\^\(\.\*\)@shop\$ \\1$/m);
-    assertMatch(await applyMap("map staff alice"), /"staff" is invalid: expected map NAME/);
-    assertMatch(await applyMap("map staff /( app"), /invalid regular expression/);
-    assertEquals((await Deno.readTextFile(`${dataDir}/pgraft_hba.conf`)).includes("staff"), false);
+    await startWith(kit, [LOCAL, { name: "staff", rule: "map staff /^(.*)@shop$ \\1" }]);
+
+    assertStringIncludes(await Deno.readTextFile(`${dataDir}/pgraft_ident.conf`), "\nstaff /^(.*)@shop$ \\1\n");
+    assertNotMatch(await Deno.readTextFile(`${dataDir}/pgraft_hba.conf`), /staff/);
+  }));
+
+Deno.test("a user name map without a database user is rejected", () =>
+  withInstances(async (kit) => {
+    await kit.initialized("a");
+
+    const { fault } = await startWith(kit, [LOCAL, { name: "staff", rule: "map staff alice" }]);
+
+    assertMatch(fault?.why ?? "", /"staff" is invalid: expected map NAME/);
+  }));
+
+Deno.test("a user name map with an invalid regular expression is rejected", () =>
+  withInstances(async (kit) => {
+    await kit.initialized("a");
+
+    const { fault } = await startWith(kit, [LOCAL, { name: "staff", rule: "map staff /( app" }]);
+
+    assertMatch(fault?.why ?? "", /invalid regular expression/);
   }));

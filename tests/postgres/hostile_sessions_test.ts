@@ -1,6 +1,10 @@
 /**
- * Runs each part of pgraft that logs in to a user's database against one whose owner is hostile. The owner has planted
- * "traps", which record each statement that runs them with a superuser's privileges. None may be triggered.
+ * Runs each part of pgraft that logs in to a user's database against one whose owner is hostile. `HOSTILE` names both.
+ *
+ * The owner's functions, triggers and constraints are "traps", which record each statement that runs them as a
+ * superuser. The owner also sets defaults that obstruct sessions, and has the tables `orders` and (unlogged) `carts`.
+ * Each step does one job, checks that it was really done, and must spring no trap. The steps share a server and run in
+ * order, since the first installs extensions for the others.
  *
  * @module
  */
@@ -33,8 +37,13 @@ import { needing } from "../kits/programs.ts";
 const { signal } = new AbortController();
 const clock = systemClock();
 
-/** Does one job in the hostile database, and asserts that it was done. */
-type Job = (primary: TestInstance) => Promise<void>;
+/** Something that pgraft does in a user's database. */
+interface Job {
+  readonly name: string;
+  /** The file that logs in, as listed in docs/internals/database-owners.md. */
+  readonly file: string;
+  run(primary: TestInstance): Promise<void>;
+}
 
 /** Extensions of PostgreSQL's contrib whose scripts define many types and operators, or require another extension. */
 const EXTENSIONS = ["pg_prewarm", "pg_stat_statements", "citext", "hstore", "ltree", "earthdistance", "pg_trgm"];
@@ -63,103 +72,191 @@ function asRestored({ dataDir, port, options }: TestInstance): TemporaryServerOp
   return { ...destination, socketDir: options.runDir, port, parameters: new Map() };
 }
 
-/**
- * Keyed by the file that logs in, as listed in docs/internals/database-owners.md. The first installs extensions for the
- * others.
- */
-const JOBS: Readonly<Record<string, Job>> = {
-  "server/catalog/changes.ts": async ({ instance }) => {
-    for (const name of EXTENSIONS) await changeCatalog(instance, { kind: "create_extension", name, database: HOSTILE });
-    const drop: Drop = { kind: "extension", name: "ltree", database: HOSTILE, terminate_sessions: false };
-    await changeCatalog(instance, { kind: "drop", name: drop.name, database: HOSTILE, drop });
-  },
-  "server/catalog/routes.ts": async ({ instance }) => {
-    const { offered } = await inDatabase(instance, HOSTILE, queryExtensions);
-    assert(offered.some(({ name, installed }) => name === "citext" && installed !== null));
-    const drop: Drop = { kind: "extension", name: "citext", database: HOSTILE, terminate_sessions: false };
-    await inDatabase(instance, HOSTILE, (query) => examineDrop(query, drop));
-  },
-  "server/catalog/extension_watch.ts": async (primary) => {
-    const ha = { node: { clock, signal }, servingInstance: () => primary.instance };
-    const watch = new ExtensionWatch(ha as unknown as Ha);
-    await watch.refresh();
-    assertEquals(watch.withPrewarm(), [await databaseOid(primary)]);
-  },
-  "server/sql/extension.ts": async ({ instance }) => {
-    assertEquals((await installExtension(instance, HOSTILE)).action, "created");
-    assertEquals((await installExtension(instance, HOSTILE)).action, "current");
-  },
-  "server/postgres/database_check.ts": async ({ instance }) => {
-    const firstRound = new AbortController();
-    const check = new DatabaseCheck(() => {
-      firstRound.abort();
-      return instance;
-    });
-    await check.run(clock, firstRound.signal);
-    // This login loads a client's libraries, and the owner has named a missing one.
-    assertEquals(check.failures.map(({ name }) => name), [HOSTILE]);
+function dropOfExtension(name: string): Drop {
+  return { kind: "extension", name, database: HOSTILE, terminate_sessions: false };
+}
 
-    await instance.query(`alter database ${HOSTILE} reset local_preload_libraries`);
-    const nextRound = new AbortController();
-    const checking = check.run(clock, nextRound.signal);
-    nextRound.abort();
-    await checking;
-    assertEquals(check.failures, []);
-    await instance.query(`alter database ${HOSTILE} set local_preload_libraries = nowhere`);
+/** Creates a watch with only the parts of a node that it uses. */
+function createExtensionWatch({ instance }: TestInstance): ExtensionWatch {
+  const ha = { node: { clock, signal }, servingInstance: () => instance };
+  return new ExtensionWatch(ha as unknown as Ha);
+}
+
+/** Runs a single round of the check, which otherwise repeats until its signal is aborted. */
+async function runOneRound(check: DatabaseCheck): Promise<void> {
+  const round = new AbortController();
+  const running = check.run(clock, round.signal);
+  round.abort();
+  await running;
+}
+
+const JOBS: readonly Job[] = [
+  {
+    name: "adding and dropping extensions",
+    file: "server/catalog/changes.ts",
+    run: async ({ instance }) => {
+      for (const name of EXTENSIONS) {
+        await changeCatalog(instance, { kind: "create_extension", name, database: HOSTILE });
+      }
+      await changeCatalog(instance, { kind: "drop", name: "ltree", database: HOSTILE, drop: dropOfExtension("ltree") });
+    },
   },
-  "server/router/search/database_search.ts": async ({ instance }) => {
-    const { unlogged } = await new DatabaseSearch(() => instance, clock).run(HOSTILE);
-    assertStringIncludes(JSON.stringify(unlogged), "carts");
+  {
+    name: "listing the extensions",
+    file: "server/catalog/routes.ts",
+    run: async ({ instance }) => {
+      const { offered } = await inDatabase(instance, HOSTILE, queryExtensions);
+
+      assert(offered.some(({ name, installed }) => name === "citext" && installed !== null));
+    },
   },
-  "server/warming/loader.ts": async (primary) => {
-    const { instance } = primary;
-    await inDatabase(instance, HOSTILE, (run) => run("select pg_prewarm('public.orders') from generate_series(1, 3)"));
-    const hotSet = await scanHotSet(instance, {
-      databases: [await databaseOid(primary)],
-      availableBytes: Infinity,
-      signal,
-    });
-    const options = { clock, random: seededRandom(1), signal, maxRate: () => 0, isReplayBehind: () => false };
-    assert((await loadHotSet(instance, hotSet, options)).found > 0);
+  {
+    name: "previewing the drop of an extension",
+    file: "server/catalog/routes.ts",
+    run: async ({ instance }) => {
+      await inDatabase(instance, HOSTILE, (query) => examineDrop(query, dropOfExtension("citext")));
+    },
   },
-  "pg/upgrade/catalog.ts": async ({ instance: { connections } }) => {
-    assertStringIncludes((await readInventory(connections)).relations, "public.orders");
-    assertEquals(await noteOutdatedExtensions(connections, HOSTILE), []);
+  {
+    name: "finding the databases with pg_prewarm",
+    file: "server/catalog/extension_watch.ts",
+    run: async (primary) => {
+      const watch = createExtensionWatch(primary);
+
+      await watch.refresh();
+
+      assertEquals(watch.withPrewarm(), [await databaseOid(primary)]);
+    },
   },
-  "pg/upgrade/statistics.ts": async ({ instance }) => {
-    await analyzeAllDatabases(instance.data, { isFirstTry: true, signal });
-    await analyzePartitionedTables(instance.connections, HOSTILE, PROGRAMS.major, signal);
+  {
+    name: "installing pgraft's extension, and checking its version",
+    file: "server/sql/extension.ts",
+    run: async ({ instance }) => {
+      const first = await installExtension(instance, HOSTILE);
+      const second = await installExtension(instance, HOSTILE);
+
+      assertEquals(first.action, "created");
+      assertEquals(second.action, "current");
+    },
   },
-  "server/adopt/member/preflight.ts": async ({ instance, port }) => {
-    const server = new ForeignServer(PROGRAMS.dir, {
-      host: instance.data.socketDir,
-      port: `${port}`,
-      user: "postgres",
-    });
-    assertStringIncludes(JSON.stringify(await inspectServer(server)), "carts");
+  {
+    name: "checking whether clients can log in",
+    file: "server/postgres/database_check.ts",
+    run: async ({ instance }) => {
+      const check = new DatabaseCheck(() => instance);
+
+      // This login loads the same libraries as a client's, and the owner has named a missing one.
+      await runOneRound(check);
+      assertEquals(check.failures.map(({ name }) => name), [HOSTILE]);
+
+      await instance.query(`alter database ${HOSTILE} reset local_preload_libraries`);
+      await runOneRound(check);
+      assertEquals(check.failures, []);
+
+      // The later steps face the obstacle again.
+      await instance.query(`alter database ${HOSTILE} set local_preload_libraries = nowhere`);
+    },
   },
-  "pg/instance/adopted_database.ts": (primary) =>
-    whileStopped(primary, async () => {
-      await new AdoptedDatabase(primary.instance.data, primary.instance.files).warnOfWritablePublic();
-      assert(primary.log.some((line) => line.includes("public_schema_writable") && line.includes(HOSTILE)));
-    }),
-  "pg/backup/postgres/replay.ts": (primary) =>
-    whileStopped(primary, async () => {
-      await using server = await startTemporaryServer(asRestored(primary), {});
-      await server.untilReady();
-      await (await server.connect("postgres", HOSTILE)).end();
-      await server.stop();
-    }),
-  "server/backup/restore/restored_catalog.ts": async (primary) => {
-    const oids = [await selectOid(primary, "select 'public.orders'::regclass::oid")];
-    const drop = { lsn: 0, atMs: 0, databaseOid: await databaseOid(primary), oids };
-    await whileStopped(primary, async () => {
+  {
+    name: "the router's search for unlogged tables",
+    file: "server/router/search/database_search.ts",
+    run: async ({ instance }) => {
+      const { unlogged } = await new DatabaseSearch(() => instance, clock).run(HOSTILE);
+
+      assertStringIncludes(JSON.stringify(unlogged), "carts");
+    },
+  },
+  {
+    name: "listing the cached pages and loading them again",
+    file: "server/warming/loader.ts",
+    run: async (primary) => {
+      const { instance } = primary;
+      // Repeated reads make the table's pages count as hot.
+      await inDatabase(
+        instance,
+        HOSTILE,
+        (run) => run("select pg_prewarm('public.orders') from generate_series(1, 3)"),
+      );
+      const databases = [await databaseOid(primary)];
+      const unthrottled = { clock, random: seededRandom(1), signal, maxRate: () => 0, isReplayBehind: () => false };
+
+      const hotSet = await scanHotSet(instance, { databases, availableBytes: Infinity, signal });
+      const { found } = await loadHotSet(instance, hotSet, unthrottled);
+
+      assert(found > 0);
+    },
+  },
+  {
+    name: "reading the catalogs for a major upgrade",
+    file: "pg/upgrade/catalog.ts",
+    run: async ({ instance }) => {
+      const { relations } = await readInventory(instance.connections);
+      const outdatedExtensions = await noteOutdatedExtensions(instance.connections, HOSTILE);
+
+      assertStringIncludes(relations, "public.orders");
+      assertEquals(outdatedExtensions, []);
+    },
+  },
+  {
+    name: "analyzing all tables after a major upgrade",
+    file: "pg/upgrade/statistics.ts",
+    run: async ({ instance }) => {
+      await analyzeAllDatabases(instance.data, { isFirstTry: true, signal });
+      await analyzePartitionedTables(instance.connections, HOSTILE, PROGRAMS.major, signal);
+    },
+  },
+  {
+    name: "inspecting a running server before its adoption",
+    file: "server/adopt/member/preflight.ts",
+    run: async ({ instance, port }) => {
+      const login = { host: instance.data.socketDir, port: `${port}`, user: "postgres" };
+
+      const findings = await inspectServer(new ForeignServer(PROGRAMS.dir, login));
+
+      assertStringIncludes(JSON.stringify(findings), "carts");
+    },
+  },
+  {
+    name: "warning of a writable schema public in a stopped database",
+    file: "pg/instance/adopted_database.ts",
+    run: (primary) =>
+      whileStopped(primary, async () => {
+        await new AdoptedDatabase(primary.instance.data, primary.instance.files).warnOfWritablePublic();
+
+        assert(primary.log.some((line) => line.includes("public_schema_writable") && line.includes(HOSTILE)));
+      }),
+  },
+  {
+    name: "logging in to a restored backup",
+    file: "pg/backup/postgres/replay.ts",
+    run: (primary) =>
+      whileStopped(primary, async () => {
+        await using server = await startTemporaryServer(asRestored(primary), {});
+        await server.untilReady();
+
+        const session = await server.connect("postgres", HOSTILE);
+
+        await session.end();
+        await server.stop();
+      }),
+  },
+  {
+    name: "finding a dropped table in a restored backup",
+    file: "server/backup/restore/restored_catalog.ts",
+    run: async (primary) => {
+      const oids = [await selectOid(primary, "select 'public.orders'::regclass::oid")];
+      // Only the OIDs matter here, and not when the table was dropped.
+      const drop = { lsn: 0, atMs: 0, databaseOid: await databaseOid(primary), oids };
       const restored = { destination: asRestored(primary), superuser: "postgres" };
-      const found = await findDroppedTable(restored, drop, { schema: null, name: "orders" }, null);
-      assertEquals(found?.table.sql, "public.orders");
-    });
+
+      await whileStopped(primary, async () => {
+        const found = await findDroppedTable(restored, drop, { schema: null, name: "orders" }, null);
+
+        assertEquals(found?.table.sql, "public.orders");
+      });
+    },
   },
-};
+];
 
 const { name, ignore } = needing("pgraft's sessions in a hostile database run none of its owner's code", "psql");
 
@@ -168,14 +265,15 @@ Deno.test(name, { ignore }, (t) =>
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
     await obstructLogins(primary);
+    // One job warns of this privilege.
     await primary.instance.connections.session(
       { timeoutMs: LIMIT_MS, database: HOSTILE },
       (run) => run("grant create on schema public to public"),
     );
 
-    for (const [file, job] of Object.entries(JOBS)) {
-      await t.step(file, async () => {
-        await job(primary);
+    for (const job of JOBS) {
+      await t.step(`${job.name} (${job.file})`, async () => {
+        await job.run(primary);
 
         assertEquals(await takeSprungTraps(primary), []);
       });
