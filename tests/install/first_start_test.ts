@@ -1,3 +1,9 @@
+/**
+ * The image's smoke test, which .ci/run includes. A "ledger" is a client that keeps inserting rows, and remembers which
+ * of them were acknowledged.
+ *
+ * @module
+ */
 import { present } from "../../base/mod.ts";
 import {
   assertNoRowLost,
@@ -14,39 +20,39 @@ import {
 
 const SECRET = "only-for-this-test-0123456789abcdef";
 const NAMES = ["pg1", "pg2", "pg3"];
+/** Every node has a router on this port, which forwards to the primary. */
+const ROUTER_PORT = 7432;
+const ROWS_BEFORE_KILL = 20;
 
-// .ci/run runs this one. The containers are confined as in compose.yaml.
-containerTest(
-  "three containers form a cluster, and lose no row when the primary's container is killed",
-  [],
-  async () => {
-    await buildTestImage();
-    await using stack = new AsyncDisposableStack();
-    const network = stack.use(await createEngineObject("network"));
-    const nodes: TestContainer[] = [];
-    for (const name of NAMES) {
-      const volume = stack.use(await createEngineObject("volume"));
-      nodes.push(
-        stack.use(
-          await startContainer(
-            ...[`--network=${network.name}`, `--hostname=${name}`, `--network-alias=${name}`],
-            ...[`--env=POSTGRES_PASSWORD=${SECRET}`, `--env=PGRAFT_SECRET=${SECRET}`, `--env=PGRAFT_NODES=${NAMES}`],
-            ...["--read-only", "--tmpfs=/tmp", "--tmpfs=/run/postgresql", "--cap-drop=ALL"],
-            `--volume=${volume.name}:/var/lib/postgresql`,
-            TEST_IMAGE,
-          ),
-        ),
-      );
-    }
+/** Starts three containers that are confined as in compose.yaml. `stack` removes them. */
+async function startNodes(stack: AsyncDisposableStack): Promise<TestContainer[]> {
+  const network = stack.use(await createEngineObject("network"));
+  const nodes: TestContainer[] = [];
+  for (const name of NAMES) {
+    const volume = stack.use(await createEngineObject("volume"));
+    const node = await startContainer(
+      ...[`--network=${network.name}`, `--hostname=${name}`, `--network-alias=${name}`],
+      ...[`--env=POSTGRES_PASSWORD=${SECRET}`, `--env=PGRAFT_SECRET=${SECRET}`, `--env=PGRAFT_NODES=${NAMES}`],
+      ...["--read-only", "--tmpfs=/tmp", "--tmpfs=/run/postgresql", "--cap-drop=ALL"],
+      `--volume=${volume.name}:/var/lib/postgresql`,
+      TEST_IMAGE,
+    );
+    nodes.push(stack.use(node));
+  }
+  return nodes;
+}
 
-    const primary = await untilContainersServe(nodes);
-    const standby = present(nodes.find((node) => node !== primary), "a standby");
-    const router = { host: await standby.address(), port: 7432, password: SECRET };
-    await using ledger = await startRoutedLedger([router]);
-    await ledger.untilAcknowledged(20);
+containerTest("a new cluster of three containers loses no row when its primary is killed", [], async () => {
+  await buildTestImage();
+  await using stack = new AsyncDisposableStack();
+  const nodes = await startNodes(stack);
+  const primary = await untilContainersServe(nodes);
+  const standby = present(nodes.find((node) => node !== primary), "a standby");
+  const router = { host: await standby.address(), port: ROUTER_PORT, password: SECRET };
+  await using ledger = await startRoutedLedger([router]);
+  await ledger.untilAcknowledged(ROWS_BEFORE_KILL);
 
-    await podman("kill", primary.name);
+  await podman("kill", primary.name);
 
-    await assertNoRowLost(ledger, router);
-  },
-);
+  await assertNoRowLost(ledger, router);
+});

@@ -1,14 +1,20 @@
 /**
  * Tests `pgraft prepare-container`, the image's first step, on a data directory like those of the official image. It
- * runs without a container, in a mount namespace.
+ * moves the data into the volume's subdirectory `pgdata`, creates `pgraft` beside it, and generates a configuration.
+ *
+ * The command runs without a container, in a mount namespace. The steps share one server, whose data directory
+ * `pg/data` is the volume. They run in order, and each leaves the server stopped.
  *
  * @module
  */
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertMatch } from "@std/assert";
 import { SourceServer } from "../cluster/adopt/source_server.ts";
 
 /** The exit code of a refusal. */
 const REFUSED = 2;
+
+/** The server listens on 127.59.16.1:25916, which no other test uses. */
+const ADDRESS = { network: "127.59.16", hostByte: 1, port: 25916 };
 
 /** Spreads settings over several files of the source server. */
 const SET_UP = `printf '%s\\n' 'max_connections = 300' "include 'more.conf'" >>postgresql.conf
@@ -16,67 +22,81 @@ echo 'wal_keep_size = 2GB' >more.conf
 echo "wal_level = 'logical'" >>postgresql.auto.conf
 echo 'staff nobody app' >>pg_ident.conf`;
 
-/**
- * Runs `prepare-container -- ARGS` with the data directory as the volume, after the shell commands `before`. Expects
- * the exit `code`, and returns the output followed by the generated configuration.
- */
-function prepare(server: SourceServer, code: number, before = "", args = ""): Promise<string> {
+interface Invocation {
+  /** Shell commands that run first, in the same mount namespace. */
+  readonly before?: string;
+  /** The container's arguments for postgres. */
+  readonly postgresArgs?: string;
+  readonly expectedCode?: number;
+}
+
+/** Runs the command as the user postgres, and returns its output followed by the generated configuration. */
+function prepare(server: SourceServer, invocation: Invocation = {}): Promise<string> {
+  const { before = "", postgresArgs = "", expectedCode = 0 } = invocation;
+  // The bind mount makes the directory a volume. The capability lets postgres read this checkout.
   const script = `mount --bind pg/data pg/data; ${before}
 export PGDATA="$ROOT/pg/data" PG_MAJOR=$(postgres -V | grep -o '[0-9]*' | head -n 1) DENO_DIR=/dev/null/deno
 setpriv --reuid=postgres --regid=postgres --clear-groups --inh-caps=+dac_read_search --ambient-caps=+dac_read_search \\
-  pgraft prepare-container "$ROOT/pg/run/pgraft.conf" -- ${args}
+  pgraft prepare-container "$ROOT/pg/run/pgraft.conf" -- ${postgresArgs}
 cat pg/run/pgraft.conf`;
-  return server.run('unshare --mount /bin/sh -ec "$SCRIPT"', code, { SCRIPT: script });
+  return server.run('unshare --mount /bin/sh -ec "$SCRIPT"', expectedCode, { SCRIPT: script });
 }
 
-Deno.test("the image takes over a volume of the official image as it is, or leaves it untouched", async (t) => {
-  await using server = await SourceServer.start("127.59.16", 1, 25916, SET_UP);
-  const assertUntouched = (): Promise<string> => server.run("test -f pg/data/PG_VERSION -a ! -e pg/data/pgraft");
+/** Asserts that the command is refused with this error, and has neither moved the data nor created its directory. */
+async function assertRefused(server: SourceServer, invocation: Invocation, error: RegExp): Promise<void> {
+  assertMatch(await prepare(server, { ...invocation, expectedCode: REFUSED }), error);
+  await server.run("test -f pg/data/PG_VERSION -a ! -e pg/data/pgraft");
+}
+
+/** Starts the stopped server for one statement. */
+async function runStatement(server: SourceServer, sql: string): Promise<void> {
+  await server.control("start");
+  await server.query(sql);
+  await server.control("stop");
+}
+
+Deno.test("prepare-container on a volume of the official image", async (t) => {
+  await using server = await SourceServer.start(ADDRESS.network, ADDRESS.hostByte, ADDRESS.port, SET_UP);
 
   await t.step("refuses a tablespace that would move", async () => {
     await server.run("install -d -o postgres pg/data/space");
     await server.query(`create tablespace space location '${server.dataDir}/space'`);
     await server.control("stop");
 
-    assertMatch(await prepare(server, REFUSED), /data\/space/);
-    await assertUntouched();
+    await assertRefused(server, {}, /data\/space/);
 
-    await server.control("start");
-    await server.query("drop tablespace space");
-    await server.control("stop");
+    await runStatement(server, "drop tablespace space");
   });
 
   await t.step("refuses a file that is mounted into the volume", async () => {
-    assertMatch(await prepare(server, REFUSED, "mount --bind pg/data/more.conf pg/data/more.conf"), /more\.conf/);
-    await assertUntouched();
+    await assertRefused(server, { before: "mount --bind pg/data/more.conf pg/data/more.conf" }, /more\.conf/);
   });
 
-  await t.step("refuses an invalid server argument before moving anything", async () => {
-    assertMatch(await prepare(server, REFUSED, "", "-c config_file=/etc/postgresql.conf"), /config_file/);
-    await assertUntouched();
+  await t.step("refuses an invalid server argument", async () => {
+    await assertRefused(server, { postgresArgs: "-c config_file=/etc/postgresql.conf" }, /config_file/);
   });
 
   await t.step("refuses to empty unlogged tables without consent", async () => {
-    await server.control("start");
-    await server.query("create unlogged table cache as select 1");
-    await server.control("stop");
+    await runStatement(server, "create unlogged table cache as select 1");
 
-    assertMatch(await prepare(server, REFUSED), /PGRAFT_EMPTY_UNLOGGED/);
-    await assertUntouched();
+    await assertRefused(server, {}, /PGRAFT_EMPTY_UNLOGGED/);
   });
 
-  await t.step("imports the parameters and ident maps into the cluster, only once", async () => {
-    const written = await prepare(server, 0, "export PGRAFT_EMPTY_UNLOGGED=true");
-    const expectedLines = [
-      /^wal_level = logical$/m,
-      /^max_connections = 300$/m,
-      /^wal_keep_size = 2048$/m,
-      /map staff nobody app/,
-    ];
-    assertEquals(expectedLines.filter((line) => !line.test(written)), []);
+  await t.step("with that consent, imports the settings from all of the server's files", async () => {
+    const config = await prepare(server, { before: "export PGRAFT_EMPTY_UNLOGGED=true" });
 
-    // Once a Raft log exists, later edits of postgresql.conf are not imported.
+    assertMatch(config, /^max_connections = 300$/m);
+    // PostgreSQL reports the 2GB in megabytes.
+    assertMatch(config, /^wal_keep_size = 2048$/m);
+    assertMatch(config, /^wal_level = logical$/m);
+    assertMatch(config, /map staff nobody app/);
+  });
+
+  await t.step("ignores edits of postgresql.conf once the node has a Raft log", async () => {
     await server.run("mkdir pg/data/pgraft/raft; echo 'max_connections = 100' >>pg/data/pgdata/postgresql.conf");
-    assertMatch(await prepare(server, 0), /^max_connections = 300$/m);
+
+    const config = await prepare(server);
+
+    assertMatch(config, /^max_connections = 300$/m);
   });
 });

@@ -1,10 +1,14 @@
 /**
- * Tests `pgraft adopt` on real Patroni clusters of three machines, while a ledger keeps writing. Each test runs one
- * table of steps, in order, on a cluster of its own.
+ * Tests `pgraft adopt` on real Patroni clusters of three machines. The command runs on the first machine, and sends
+ * each of its stages to the others over SSH. Meanwhile a "ledger" keeps inserting rows, and remembers which were
+ * acknowledged.
+ *
+ * Each test runs one table of steps, in order, on a cluster of its own. `sh()` runs a script as root and rejects if it
+ * fails. `docBlock()` returns a named code block of a guide, with the given texts replaced.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { assertEquals, assertMatch, assertNotEquals, assertNotMatch } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import { print } from "../kits/base/print.ts";
 import { containerTest, type TestContainer } from "../kits/containers/mod.ts";
@@ -37,8 +41,25 @@ interface Site {
 
 type Steps = Readonly<Record<string, (site: Site) => Promise<void>>>;
 
+/** The exit code of a failed command. */
+const FAILED = 1;
 /** The shell's exit code for a process that SIGKILL has ended. */
 const KILLED = 137;
+/** The main PID that systemd shows for a stopped service. */
+const NOT_RUNNING = "0";
+
+/** The stage that follows the primary's shutdown. Up to here, an adoption can be rolled back. */
+const AFTER_PRIMARY_SHUTDOWN = "stopStandby";
+/** The stage that hands the data directories to pgraft. From here on, an adoption can only be finished. */
+const FINAL_STAGE = "takeOverData";
+
+/** Shell commands that run in place of ssh, and how `pgraft adopt` then exits. */
+const SSH_FAILS = { script: "exit 255", code: FAILED };
+const COMMAND_IS_KILLED = { script: "kill -KILL $PPID; exit", code: KILLED };
+
+/** Enough new rows to show that the ledger is writing. */
+const SOME_ROWS = 10;
+const COUNT_PATRONI_SLOTS = "select count(*) from pg_replication_slots where slot_name !~ '^pgraft_'";
 
 /** Runs a script as the administrator on the first machine, and expects the exit `code`. */
 async function operate({ machines: [{ name }] }: Site, script: string, code = 0): Promise<string> {
@@ -47,9 +68,9 @@ async function operate({ machines: [{ name }] }: Site, script: string, code = 0)
   return ended.stdout;
 }
 
-/** Runs the adoption, and runs the shell command `fault` when it is about to send `step` over SSH. */
-function adoptWithFault(site: Site, step: string, fault: string, code: number): Promise<string> {
-  return operate(site, `pgraft adopt --yes --ssh 'ssh-with-fault ${step} "${fault}"'`, code);
+/** Runs the adoption with an ssh that has this fault when it is about to send `stage`. */
+function adoptWithFault(site: Site, stage: string, fault: { script: string; code: number }): Promise<string> {
+  return operate(site, `pgraft adopt --yes --ssh 'ssh-with-fault ${stage} "${fault.script}"'`, fault.code);
 }
 
 function onAll({ machines }: Pick<Site, "machines">, script: string): Promise<string[]> {
@@ -61,9 +82,10 @@ function inodesOf(machines: Site["machines"]): Promise<string[]> {
   return onAll({ machines }, `cd ${PATRONI_DATA_DIR}; stat -c '%i %w %y' base/1/PG_VERSION; ls ..`);
 }
 
+/** Asserts that the ledger still writes, and that each of these machines has every acknowledged row. */
 async function assertNothingLost(site: Site, machines: readonly TestContainer[] = site.machines): Promise<void> {
   const { ledger } = site;
-  await ledger.untilAcknowledged(10, SETTLE_LIMITS.timeoutMs);
+  await ledger.untilAcknowledged(SOME_ROWS, SETTLE_LIMITS.timeoutMs);
   const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
   await untilOnePrimary(machines);
   await Promise.all(machines.map((machine) =>
@@ -74,86 +96,119 @@ async function assertNothingLost(site: Site, machines: readonly TestContainer[] 
   ));
 }
 
+/** Asserts that Patroni manages the cluster as before, that pgraft has no configuration, and that no row is lost. */
 async function assertPatroniRuns(site: Site): Promise<void> {
   const { service, file } = site.layout;
-  const states = await onAll(site, `systemctl is-active ${service}; systemctl is-enabled ${service}; ls /etc/pgraft`);
-  assertEquals(states, Array(3).fill("active\nenabled"));
+  for (const machine of site.machines) {
+    assertEquals(await sh(machine, `systemctl is-active ${service}`), "active");
+    assertEquals(await sh(machine, `systemctl is-enabled ${service}`), "enabled");
+    assertEquals(await sh(machine, "ls /etc/pgraft"), "");
+  }
 
-  const list = await sh(site.machines[0], `patronictl -c ${file} list`);
-  assert(list.includes("Leader") && !list.includes("Maintenance"), list);
+  const members = await sh(site.machines[0], `patronictl -c ${file} list`);
+  assertMatch(members, /Leader/);
+  assertNotMatch(members, /Maintenance/);
   await assertNothingLost(site);
 }
 
-/** Asserts that pgraft has replaced Patroni with the same files, settings and tags, and has lost no row. */
-async function assertPgraftRuns(site: Site): Promise<void> {
-  await assertNothingLost(site);
-  assertEquals(await inodesOf(site.machines), site.inodes);
+/** Prints the longest gap between two acknowledged rows, of those from this index on. */
+function printDowntime({ ledger }: Site, firstRow: number): void {
+  const acknowledged = ledger.rows().slice(firstRow).filter(({ outcome }) => outcome === "acknowledged");
+  const times = acknowledged.map(({ endMs }) => endMs);
+  const downtimeMs = Math.max(...times.map((ms, index) => ms - (times[index - 1] ?? ms)));
+  print(`Writes stood still for ${Math.round(downtimeMs)} ms`);
+}
 
-  const states = await onAll(site, `systemctl is-enabled ${site.layout.service} pgraft`);
-  assertEquals(states, Array(3).fill("masked\nenabled"));
-  for (const machine of site.machines) {
-    const sql = "select current_setting('work_mem'), count(*) from pg_replication_slots where slot_name !~ '^pgraft_'";
-    assertEquals(await query(machine, sql), "7MB|0");
-  }
+/** What must be true after every completed adoption. */
+const ADOPTED_STEPS: Steps = {
+  "the adoption has kept each machine's data files": async (site) => {
+    assertEquals(await inodesOf(site.machines), site.inodes);
+  },
+  "the adoption has replaced Patroni's service with pgraft's": async (site) => {
+    const states = await onAll(site, `systemctl is-enabled ${site.layout.service} pgraft`);
 
-  const list = await operate(site, docBlock("docs/start/migrate.md#list"));
-  assertMatch(list, /primary/);
-  await onAll(
-    site,
-    "! journalctl -u pgraft | grep -E 'code=clone_started|code=parameters_need_restart|require a restart'",
-  );
-  assertMatch(await operate(site, "sudo pgraft ctl node tags 2"), /clonefrom\W+(true|yes)/);
+    assertEquals(states, site.machines.map(() => "masked\nenabled"));
+  },
+  "the adoption has kept a parameter that was set through Patroni": async ({ machines }) => {
+    for (const machine of machines) assertEquals(await query(machine, "show work_mem"), "7MB");
+  },
+  "the adoption has dropped Patroni's slots": async ({ machines }) => {
+    for (const machine of machines) assertEquals(await query(machine, COUNT_PATRONI_SLOTS), "0");
+  },
+  "the adopted cluster reports its primary": async (site) => {
+    // Runs `pgraft ctl status`.
+    assertMatch(await operate(site, docBlock("docs/start/migrate.md#list")), /primary/);
+  },
+  "no adopted node has needed a clone or a restart": async (site) => {
+    await onAll(
+      site,
+      "! journalctl -u pgraft | grep -E 'code=clone_started|code=parameters_need_restart|require a restart'",
+    );
+  },
+  "the adoption has kept a tag from Patroni's configuration": async (site) => {
+    assertMatch(await operate(site, "sudo pgraft ctl node tags 2"), /clonefrom\W+(true|yes)/);
+  },
+};
+
+/** Reboots a machine without changing its address, and waits until pgraft runs again. */
+async function reboot(machine: TestContainer): Promise<void> {
+  const pgraftPid = (): Promise<string> => sh(machine, "systemctl show --value -p MainPID pgraft");
+  const before = await pgraftPid();
+  // This ends all processes, including its caller.
+  await sh(machine, "systemctl soft-reboot").catch(() => {});
+  await until(async () => {
+    const pid = await pgraftPid();
+    return (pid !== NOT_RUNNING && pid !== before) || null;
+  }, { what: "the machine is back", ...SETTLE_LIMITS });
 }
 
 const DEBIAN_STEPS: Steps = {
   "a dry run shows the plan": async (site) => {
-    assertMatch(
-      await operate(site, docBlock("docs/start/migrate.md#check")),
-      /primary, data directory [^]*etcd3: [^]*can be adopted/,
-    );
+    // Runs `pgraft adopt --dry-run`.
+    const output = await operate(site, docBlock("docs/start/migrate.md#check"));
+
+    assertMatch(output, /primary, data directory [^]*etcd3: [^]*can be adopted/);
   },
   "an unreachable node aborts the adoption": async (site) => {
     const [, , lastMachine] = site.machines;
     await sh(lastMachine, "systemctl stop ssh");
-    assertMatch(await operate(site, "pgraft adopt --yes", 1), /Could not run pgraft[^]*Nothing was changed/);
+
+    const output = await operate(site, "pgraft adopt --yes", FAILED);
+
+    assertMatch(output, /Could not run pgraft[^]*Nothing was changed/);
     await sh(lastMachine, "systemctl start ssh");
     await assertPatroniRuns(site);
   },
   "losing a node after the primary's shutdown rolls back to Patroni": async (site) => {
-    assertMatch(
-      await adoptWithFault(site, "stopStandby", "exit 255", 1),
-      /Could not run pgraft[^]*Patroni is managing the cluster as before/,
-    );
+    const output = await adoptWithFault(site, AFTER_PRIMARY_SHUTDOWN, SSH_FAILS);
+
+    assertMatch(output, /Could not run pgraft[^]*Patroni is managing the cluster as before/);
     await assertPatroniRuns(site);
   },
-  "the cluster is adopted with every row, and no data is copied": async (site) => {
-    const since = site.ledger.rows().length;
-    assertMatch(
-      await operate(site, `${docBlock("docs/start/migrate.md#adopt").trim()} --yes`),
-      /from the moment that its primary first accepts writes/,
-    );
-    await assertPgraftRuns(site);
+  "the cluster is adopted with every row": async (site) => {
+    const firstRow = site.ledger.rows().length;
 
-    const acknowledged = site.ledger.rows().slice(since).filter(({ outcome }) => outcome === "acknowledged");
-    const times = acknowledged.map(({ endMs }) => endMs);
-    const downtimeMs = Math.max(...times.map((ms, index) => ms - (times[index - 1] ?? ms)));
-    print(`Writes stood still for ${Math.round(downtimeMs)} ms`);
-  },
-  "a rebooted primary starts pgraft and not Patroni, and an adopted standby takes over": async (site) => {
-    const primary = await untilOnePrimary(site.machines);
-    const pid = (): Promise<string> => sh(primary, "systemctl show --value -p MainPID pgraft");
-    const before = await pid();
+    // Runs `pgraft adopt`.
+    const output = await operate(site, `${docBlock("docs/start/migrate.md#adopt").trim()} --yes`);
 
-    // This keeps the container's address. It ends all processes, also its caller.
-    await sh(primary, "systemctl soft-reboot").catch(() => {});
-    await until(async () => !["0", before].includes(await pid()) || null, {
-      what: "the machine is back",
-      ...SETTLE_LIMITS,
-    });
-
-    assertNotEquals((await untilOnePrimary(site.machines)).name, primary.name);
-    assertEquals(await sh(primary, `systemctl show --value -p MainPID ${site.layout.service}`), "0");
+    assertMatch(output, /from the moment that its primary first accepts writes/);
     await assertNothingLost(site);
+    printDowntime(site, firstRow);
+  },
+  ...ADOPTED_STEPS,
+  "an adopted standby takes over from a rebooted primary": async (site) => {
+    const former = await untilOnePrimary(site.machines);
+
+    await reboot(former);
+
+    const primary = await untilOnePrimary(site.machines);
+    assertNotEquals(primary.name, former.name);
+    await assertNothingLost(site);
+  },
+  "the reboot has not started Patroni": async (site) => {
+    const pids = await onAll(site, `systemctl show --value -p MainPID ${site.layout.service}`);
+
+    assertEquals(pids, site.machines.map(() => NOT_RUNNING));
   },
 };
 
@@ -161,7 +216,6 @@ const PLAIN_STEPS: Steps = {
   "a former primary that Patroni no longer lists aborts the adoption": async (site) => {
     const former = await untilOnePrimary(site.machines);
     const others = site.machines.filter((machine) => machine !== former);
-
     await sh(former, "systemctl stop patroni");
     const primary = await untilOnePrimary(others);
     await until(async () => {
@@ -169,85 +223,120 @@ const PLAIN_STEPS: Steps = {
       return JSON.parse(list).length === others.length || null;
     }, { what: "Patroni has forgotten the member", ...SETTLE_LIMITS });
 
-    assertMatch(
-      await sh(primary, "! sudo -iu admin pgraft adopt --yes 2>&1"),
-      /member that is down[^]*Nothing was changed/,
-    );
+    const error = await sh(primary, "! sudo -iu admin pgraft adopt --yes 2>&1");
 
+    assertMatch(error, /member that is down[^]*Nothing was changed/);
     await sh(former, "systemctl start patroni");
     await assertPatroniRuns(site);
   },
   "an unreachable Raft port is detected before anything changes": async (site) => {
-    assertMatch(
-      await operate(site, "pgraft adopt --yes --raft-listen 127.0.0.1:7400", 1),
-      /open that port[^]*Nothing was changed/,
-    );
+    const output = await operate(site, "pgraft adopt --yes --raft-listen 127.0.0.1:7400", FAILED);
+
+    assertMatch(output, /open that port[^]*Nothing was changed/);
   },
-  "--undo rolls back after the command was killed": async (site) => {
-    await adoptWithFault(site, "stopStandby", "kill -KILL $PPID; exit", KILLED);
-    assertMatch(await operate(site, "pgraft adopt --finish", 1), /interrupted before its final step/);
+  "--finish is refused after the command was killed before its final stage": async (site) => {
+    await adoptWithFault(site, AFTER_PRIMARY_SHUTDOWN, COMMAND_IS_KILLED);
+
+    const output = await operate(site, "pgraft adopt --finish", FAILED);
+
+    assertMatch(output, /interrupted before its final step/);
+  },
+  "--undo rolls that adoption back": async (site) => {
     await operate(site, docBlock("docs/start/migrate.md#patroni-undo"));
+
     await assertPatroniRuns(site);
   },
-  "--finish completes the last step, and --undo is refused": async (site) => {
-    assertMatch(await adoptWithFault(site, "takeOverData", "exit 255", 1), /adopt --finish/);
-    assertMatch(await operate(site, "pgraft adopt --undo", 1), ADOPT.noRollback);
-    await operate(site, docBlock("docs/start/migrate.md#patroni-finish"));
-    await assertPgraftRuns(site);
+  "a failure in the final stage suggests --finish": async (site) => {
+    assertMatch(await adoptWithFault(site, FINAL_STAGE, SSH_FAILS), /adopt --finish/);
   },
+  "--undo is refused for that adoption": async (site) => {
+    assertMatch(await operate(site, "pgraft adopt --undo", FAILED), ADOPT.noRollback);
+  },
+  "--finish completes that adoption with every row": async (site) => {
+    await operate(site, docBlock("docs/start/migrate.md#patroni-finish"));
+
+    await assertNothingLost(site);
+  },
+  ...ADOPTED_STEPS,
   "an adopted standby takes over from a killed primary": async (site) => {
     const primary = await untilOnePrimary(site.machines);
 
+    // Without its configuration, the node stays down although systemd restarts it.
     await sh(primary, "mv /etc/pgraft/pgraft.conf /etc; systemctl kill --signal=KILL pgraft");
     await untilOnePrimary(site.machines.filter((machine) => machine !== primary));
-
     await sh(primary, "mv /etc/pgraft.conf /etc/pgraft; systemctl start pgraft");
+
     await untilOnePrimary(site.machines);
     await assertNothingLost(site);
   },
 };
 
-const LOST_STANDBY_STEPS: Steps = {
-  "the remaining nodes start with every row, and no data is copied": async (site) => {
-    const primary = await untilOnePrimary(site.machines);
-    // The first machine runs the commands.
-    const lost = present(site.machines.slice(1).find((machine) => machine !== primary), "a standby");
-    const remaining = site.machines.filter((machine) => machine !== lost);
-    const slots = (await onAll(site, "hostname")).map((host) => `'db_${host}'`).join(", ");
-    await site.ledger.untilAcknowledged(10, SETTLE_LIMITS.timeoutMs);
+/** Follows the guide: removes the lost machine from each remaining one's member list, and starts pgraft there. */
+async function startWithout(lost: TestContainer, remaining: readonly TestContainer[]): Promise<void> {
+  const file = "/etc/pgraft/pgraft.conf";
+  const lostAddress = await lost.address();
+  // Each entry is ID@ADDRESS:PORT, and all machines have the same list.
+  const line = await sh(present(remaining[0], "a machine"), `grep '^members *=' ${file}`);
+  const entries = line.match(/\d+@[\d.]+:\d+/g) ?? [];
+  const members = entries.filter((entry) => !entry.includes(`@${lostAddress}:`));
+  assertEquals(members.length, remaining.length);
 
-    assertMatch(await adoptWithFault(site, "takeOverData", "exit 255", 1), /adopt --finish/);
-    // Patroni and PostgreSQL are already stopped there.
-    await sh(lost, "systemctl stop ssh");
-    await operate(site, docBlock("docs/start/migrate.md#patroni-finish"), 1);
+  for (const machine of remaining) {
+    await sh(machine, `sed -i 's/^members *=.*/members = ${members.join(", ")}/' ${file}`);
+    // Enables and restarts pgraft's service.
+    await sh(machine, docBlock("docs/start/migrate.md#patroni-lost-start"));
+  }
+}
 
-    // Follow the guide: remove the lost node from the member list, and start the others.
-    const file = "/etc/pgraft/pgraft.conf";
-    const lostAddress = await lost.address();
-    const entries = (await sh(primary, `grep '^members *=' ${file}`)).match(/\d+@[\d.]+:\d+/g) ?? [];
-    const members = entries.filter((entry) => !entry.includes(`@${lostAddress}:`));
-    assertEquals(members.length, remaining.length);
-    for (const machine of remaining) {
-      await sh(machine, `sed -i 's/^members *=.*/members = ${members.join(", ")}/' ${file}`);
-      await sh(machine, docBlock("docs/start/migrate.md#patroni-lost-start"));
-    }
-    await assertNothingLost(site, remaining);
-    assertEquals(await inodesOf(site.machines), site.inodes);
+/** Steps in which one standby is lost for good. It is never the first machine, which runs the commands. */
+function createLostStandbySteps(): Steps {
+  let remaining: readonly TestContainer[] = [];
+  return {
+    "the remaining nodes start with every row after --finish has failed": async (site) => {
+      const primary = await untilOnePrimary(site.machines);
+      const [, ...candidates] = site.machines;
+      const lost = present(candidates.find((machine) => machine !== primary), "a standby");
+      remaining = site.machines.filter((machine) => machine !== lost);
+      await site.ledger.untilAcknowledged(SOME_ROWS, SETTLE_LIMITS.timeoutMs);
+      assertMatch(await adoptWithFault(site, FINAL_STAGE, SSH_FAILS), /adopt --finish/);
+      // Patroni and PostgreSQL are already stopped there.
+      await sh(lost, "systemctl stop ssh");
+      await operate(site, docBlock("docs/start/migrate.md#patroni-finish"), FAILED);
 
-    // Patroni's slots must be dropped by hand.
-    for (const machine of remaining) {
-      await sh(machine, docBlock("docs/start/migrate.md#patroni-lost-slots", { "'db_1', 'db_2', 'db_3'": slots }));
-      assertEquals(
-        await query(machine, "select count(*) from pg_replication_slots where slot_name !~ '^pgraft_'"),
-        "0",
-      );
-    }
-  },
-};
+      await startWithout(lost, remaining);
+
+      await assertNothingLost(site, remaining);
+    },
+    "each machine has kept its data files": async (site) => {
+      assertEquals(await inodesOf(site.machines), site.inodes);
+    },
+    "the guide's statement drops Patroni's slots": async (site) => {
+      const slots = (await onAll(site, "hostname")).map((host) => `'db_${host}'`).join(", ");
+
+      for (const machine of remaining) {
+        await sh(machine, docBlock("docs/start/migrate.md#patroni-lost-slots", { "'db_1', 'db_2', 'db_3'": slots }));
+
+        assertEquals(await query(machine, COUNT_PATRONI_SLOTS), "0");
+      }
+    },
+  };
+}
+
+/** Changes a parameter through Patroni, so that the steps can see whether the adoption keeps it. */
+async function setWorkMem(machines: Site["machines"], primary: TestContainer, layout: PatroniLayout): Promise<void> {
+  await sh(primary, `patronictl -c ${layout.file} edit-config --force -p work_mem=7MB`);
+  for (const machine of machines) {
+    await until(async () => await query(machine, "show work_mem") === "7MB" || null, {
+      what: "Patroni has set work_mem",
+      ...SETTLE_LIMITS,
+    });
+  }
+}
 
 /** Starts a Patroni cluster with this layout and a writing ledger, and runs the steps until one fails. */
 async function runOnPatroni(t: Deno.TestContext, layout: PatroniLayout, steps: Steps): Promise<void> {
   await using packages = await createPackageFolder();
+  // Builds the Debian package.
   await runInSourceTree(docBlock("docs/releasing.md#deb", { dist: packages.path }));
   await using cleanup = new AsyncDisposableStack();
   const machines = await bootThreeMachines(cleanup, packages.path, installBesidePatroni);
@@ -255,15 +344,7 @@ async function runOnPatroni(t: Deno.TestContext, layout: PatroniLayout, steps: S
 
   const primary = await untilOnePrimary(machines);
   await query(primary, `create table ${LEDGER_TABLE} (writer int, number int)`);
-  await sh(primary, `patronictl -c ${layout.file} edit-config --force -p work_mem=7MB`);
-  await Promise.all(
-    machines.map((machine) =>
-      until(async () => await query(machine, "show work_mem") === "7MB" || null, {
-        what: "Patroni has set work_mem",
-        ...SETTLE_LIMITS,
-      })
-    ),
-  );
+  await setWorkMem(machines, primary, layout);
 
   const hosts = await Promise.all(machines.map(async (machine) => ({ host: await machine.address(), port: 5432 })));
   await using ledger = startLedger({ hosts, everyMs: 20, connectMs: 2000 });
@@ -290,5 +371,5 @@ containerTest(
 containerTest(
   "an adoption continues without a standby that is lost in its final step",
   ["dpkg-deb"],
-  (t) => runOnPatroni(t, PLAIN_LAYOUT, LOST_STANDBY_STEPS),
+  (t) => runOnPatroni(t, PLAIN_LAYOUT, createLostStandbySteps()),
 );

@@ -1,5 +1,9 @@
 /**
- * Tests `ramd`, the compatibility command that runs a node from a ramd.conf.
+ * pgraft replaces an older cluster manager, whose daemon was called `ramd` and whose client `ramctrl`. Under those
+ * names, it accepts their commands and their file ramd.conf.
+ *
+ * The steps share one simulated machine, and run in order. `machine.run()` rejects if its script fails, so a leading
+ * `!` expects a command to fail.
  *
  * @module
  */
@@ -8,6 +12,7 @@ import { present } from "../../base/mod.ts";
 import { MACHINES_NEED, withMachines } from "../kits/docs/machines.ts";
 import { canMakeNetworks } from "../kits/nodes/mod.ts";
 
+/** A file as the older manager's users have it. It names no other node, and lacks options that pgraft needs. */
 const RAMD_CONF = `[cluster]
 node_id = 1
 primary_port = 5432
@@ -20,37 +25,51 @@ wal_level = replica
 max_wal_senders = 10
 max_replication_slots = 10`;
 
-Deno.test(`ramd reads /etc/ramd.conf, and prints a start command with the missing options (${MACHINES_NEED})`, {
-  ignore: !canMakeNetworks(),
-}, (t) =>
-  withMachines(async ({ add }) => {
-    const machine = await add("10.0.0.1");
-    await machine.run(`echo '${RAMD_CONF}' > /etc/ramd.conf
-      printf '#!/bin/sh\\nexec pgraft --program-name=ramd "$@"' > /run/bin/ramd; chmod +x /run/bin/ramd`);
+const RAMCTRL = "pgraft --program-name=ramctrl";
 
-    // The first start fails, and prints the command that works.
-    const output = await machine.run("! sudo ramd start");
-    const suggested = present(/sudo ramd start .*/.exec(output), output)[0];
-    await machine.run(`${suggested} > /run/pgraft.log 2>&1 &`);
-    await machine.retry("grep -E 'accepting_connections|error' /run/pgraft.log");
-    assertMatch(await machine.run("pgraft --program-name=ramctrl status"), /primary/);
+/** Puts a `ramd` on the path, as the packages do. */
+const INSTALL_RAMD =
+  `printf '#!/bin/sh\\nexec pgraft --program-name=ramd "$@"' > /run/bin/ramd; chmod +x /run/bin/ramd`;
 
-    await t.step("a local client can log in with a password", async () => {
-      const password = await machine.retry("pgraft --program-name=ramctrl database user create shop 2> /dev/null");
+Deno.test(
+  `ramd runs a node from /etc/ramd.conf (${MACHINES_NEED})`,
+  { ignore: !canMakeNetworks() },
+  (t) =>
+    withMachines(async ({ add }) => {
+      const machine = await add("10.0.0.1");
+      await machine.run(`echo '${RAMD_CONF}' > /etc/ramd.conf`);
+      await machine.run(INSTALL_RAMD);
 
-      const user = await machine.run(`PGPASSWORD='${password}' psql -h 127.0.0.1 -U shop postgres -Atc 'select user'`);
+      const hasStarted = await t.step("a start that lacks options prints a command that starts a primary", async () => {
+        const error = await machine.run("! sudo ramd start");
+        const [suggestedCommand] = present(/sudo ramd start .*/.exec(error), error);
 
-      assertEquals(user, "shop");
-    });
+        await machine.run(`${suggestedCommand} > /run/pgraft.log 2>&1 &`);
 
-    await t.step("an unknown subcommand is not suggested back to the user", async () => {
-      assertNotMatch(await machine.run("! sudo ramd halt"), /ramd halt/);
-    });
+        await machine.retry("grep -E 'accepting_connections|error' /run/pgraft.log");
+        assertMatch(await machine.run(`${RAMCTRL} status`), /primary/);
+      });
+      if (!hasStarted) return;
 
-    await t.step("ramd stop stops the node and PostgreSQL", async () => {
-      await machine.run("sudo ramd stop");
+      await t.step("a local client can log in with a password", async () => {
+        const password = await machine.retry(`${RAMCTRL} database user create shop 2> /dev/null`);
 
-      await machine.run("! pg_isready -h 127.0.0.1");
-      await machine.run("! pgraft --program-name=ramctrl leader");
-    });
-  }));
+        const user = await machine.run(
+          `PGPASSWORD='${password}' psql -h 127.0.0.1 -U shop postgres -Atc 'select user'`,
+        );
+
+        assertEquals(user, "shop");
+      });
+
+      await t.step("an unknown subcommand is not suggested back to the user", async () => {
+        assertNotMatch(await machine.run("! sudo ramd halt"), /ramd halt/);
+      });
+
+      await t.step("ramd stop stops the node and PostgreSQL", async () => {
+        await machine.run("sudo ramd stop");
+
+        await machine.run("! pg_isready -h 127.0.0.1");
+        await machine.run(`! ${RAMCTRL} leader`);
+      });
+    }),
+);

@@ -2,6 +2,9 @@
  * No RPM-based distribution is reachable from the tests. So this installs the RPM with Debian's rpm, under systemd, and
  * moves PostgreSQL's programs to where PGDG's packages have them.
  *
+ * The steps share three machines, and run in order. `sh()` runs a script on one and rejects if it fails, and `retry()`
+ * repeats a script until it succeeds. `docBlock()` returns a named code block of a page, with the given texts replaced.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertNotEquals, assertStringIncludes } from "@std/assert";
@@ -10,7 +13,9 @@ import { docBlock } from "../kits/docs/mod.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { bootThreeMachines, retryOnMachine as retry, runOnMachine as sh } from "./systemd_machines.ts";
 
-/** Debian's build finds its libraries beside its programs. Its share directory is compiled in, so that becomes a link. */
+/**
+ * Debian's build finds its libraries beside its programs. Its share directory is compiled in, so that becomes a link.
+ */
 const INSTALL = `
 apt-get install -y rpm postgresql-common
 echo 'create_main_cluster = false' >>/etc/postgresql-common/createcluster.conf
@@ -21,72 +26,106 @@ mv /usr/share/postgresql/17 /usr/pgsql-17/share
 ln -s /usr/pgsql-17/share /usr/share/postgresql/17
 rpm --install --nodeps pgraft-*.rpm`;
 
-async function assertPackageContents(machine: TestContainer): Promise<void> {
+/** Succeeds once the cluster tolerates the loss of a node. */
+const IS_FAULT_TOLERANT = "pgraft ctl status | grep 'Survives the loss of one'";
+
+async function runPackageSteps(t: Deno.TestContext, machine: TestContainer): Promise<void> {
   const files = (await sh(machine, "rpm -ql pgraft")).split("\n");
-  const expected = [
-    "/usr/bin/pgraft",
-    "/usr/bin/ramctrl",
-    "/usr/bin/ramd",
-    "/usr/lib/systemd/system/pgraft.service",
-    "/usr/lib/systemd/system/pgraft-router.service",
-    "/usr/pgsql-17/share/extension/pgraft.control",
-  ];
-  assertEquals(expected.filter((path) => !files.includes(path)), []);
 
-  // Owning these would conflict with the package filesystem.
-  assertEquals(["/usr", "/usr/bin", "/usr/lib"].filter((path) => files.includes(path)), []);
+  await t.step("the package has the programs, the services and the extension", () => {
+    const expected = [
+      "/usr/bin/pgraft",
+      // These two are pgraft under the names of the older cluster manager that it replaces.
+      "/usr/bin/ramctrl",
+      "/usr/bin/ramd",
+      "/usr/lib/systemd/system/pgraft.service",
+      "/usr/lib/systemd/system/pgraft-router.service",
+      "/usr/pgsql-17/share/extension/pgraft.control",
+    ];
 
-  assertEquals(
-    (await sh(machine, "rpm -qR pgraft | grep -v ^rpmlib | uniq")).split("\n"),
-    ["/bin/sh", "coreutils", "glibc >= 2.27", "libgcc", "libssl.so.3()(64bit)", "shadow-utils", "util-linux"],
-  );
+    assertEquals(expected.filter((path) => !files.includes(path)), []);
+  });
 
-  await sh(machine, "id pgraft-router");
-  assertEquals(await sh(machine, "systemctl is-enabled pgraft pgraft-router || true"), "disabled\ndisabled");
+  await t.step("the package owns no directory of the package filesystem, which would be a conflict", () => {
+    assertEquals(["/usr", "/usr/bin", "/usr/lib"].filter((path) => files.includes(path)), []);
+  });
+
+  await t.step("the package requires only base packages", async () => {
+    const requirements = await sh(machine, "rpm -qR pgraft | grep -v ^rpmlib | uniq");
+
+    assertEquals(
+      requirements.split("\n"),
+      ["/bin/sh", "coreutils", "glibc >= 2.27", "libgcc", "libssl.so.3()(64bit)", "shadow-utils", "util-linux"],
+    );
+  });
+
+  await t.step("the installation creates the router's user", async () => {
+    await sh(machine, "id pgraft-router");
+  });
+
+  await t.step("the installation enables no service", async () => {
+    assertEquals(await sh(machine, "systemctl is-enabled pgraft pgraft-router || true"), "disabled\ndisabled");
+  });
+}
+
+/** Follows the README: `pgraft init` on the first machine prints a token, with which each other machine joins. */
+async function formCluster(first: TestContainer, others: readonly TestContainer[]): Promise<void> {
+  const output = await sh(first, docBlock("README.md#first", { "10.0.0.1": await first.address() }));
+  const tokens = output.match(/pgraft_join_\S+/g) ?? [];
+  for (const [index, machine] of others.entries()) {
+    await sh(machine, docBlock("README.md#join", { TOKEN: tokens[index] ?? "" }));
+  }
+}
+
+async function pidsOn(machine: TestContainer): Promise<{ pgraft: string; postmaster: string }> {
+  return {
+    pgraft: await sh(machine, "systemctl show pgraft --value -p MainPID"),
+    postmaster: await sh(machine, "head -1 /var/lib/pgraft/pg/postmaster.pid"),
+  };
 }
 
 containerTest("the RPM runs a cluster on PGDG's directory layout", ["rpmbuild"], async (t) => {
   await using packages = await createPackageFolder();
+  // Builds the RPM.
   await runInSourceTree(docBlock("docs/start/production.md#rpm", { dist: packages.path }));
   await using cleanup = new AsyncDisposableStack();
-  const [first, ...others] = await bootThreeMachines(
-    cleanup,
-    packages.path,
-    async (machine) => void await sh(machine, INSTALL),
-  );
-  const [standby] = others;
+  const [first, second, third] = await bootThreeMachines(cleanup, packages.path, async (machine) => {
+    await sh(machine, INSTALL);
+  });
 
-  await t.step(
-    "the package has its files and dependencies, and enables no service",
-    () => assertPackageContents(first),
-  );
+  await runPackageSteps(t, first);
 
-  await t.step("three machines form a cluster, with the extension", async () => {
-    const output = await sh(first, docBlock("README.md#first", { "10.0.0.1": await first.address() }));
-    const tokens = output.match(/pgraft_join_\S+/g) ?? [];
-    for (const [index, machine] of others.entries()) {
-      await sh(machine, docBlock("README.md#join", { TOKEN: tokens[index] ?? "" }));
-    }
-    await retry(first, "pgraft ctl status | grep 'Survives the loss of one'");
+  await t.step("three machines form a cluster with PGDG's programs", async () => {
+    await formCluster(first, [second, third]);
 
+    await retry(first, IS_FAULT_TOLERANT);
     assertStringIncludes(await sh(first, "cat /var/lib/pgraft/pg/postmaster.opts"), "/usr/pgsql-17/bin/postgres");
+  });
+
+  await t.step("PostgreSQL finds the packaged extension", async () => {
     assertMatch(await sh(first, "pgraft ctl sql query -d app 'create extension pgraft'"), /CREATE/);
   });
 
   await t.step("an upgrade restarts pgraft, but not PostgreSQL", async () => {
-    const pids = "systemctl show pgraft --value -p MainPID; head -1 /var/lib/pgraft/pg/postmaster.pid";
-    const [agentPid, postmasterPid] = (await sh(standby, pids)).split("\n");
+    const before = await pidsOn(second);
 
-    await sh(standby, "rpm --reinstall --nodeps pgraft-*.rpm");
+    await sh(second, "rpm --reinstall --nodeps pgraft-*.rpm");
 
-    const [newAgentPid, newPostmasterPid] = (await sh(standby, pids)).split("\n");
-    assertNotEquals(newAgentPid, agentPid);
-    assertEquals(newPostmasterPid, postmasterPid);
+    const after = await pidsOn(second);
+    assertNotEquals(after.pgraft, before.pgraft);
+    assertEquals(after.postmaster, before.postmaster);
   });
 
-  await t.step("removing the package stops the node and keeps its data", async () => {
-    await retry(standby, "pgraft ctl status | grep 'Survives the loss of one'");
-    await sh(standby, "rpm --erase pgraft; test ! -e /usr/lib/pgraft; test ! -e /var/lib/pgraft/pg/postmaster.pid");
-    await sh(standby, "ls /var/lib/pgraft/pg/PG_VERSION /etc/pgraft/pgraft.conf");
+  await t.step("removing the package stops the node", async () => {
+    await retry(second, IS_FAULT_TOLERANT);
+
+    await sh(second, "rpm --erase pgraft");
+
+    await sh(second, "test ! -e /usr/lib/pgraft");
+    await sh(second, "test ! -e /var/lib/pgraft/pg/postmaster.pid");
+  });
+
+  await t.step("the data and the configuration survive the removal", async () => {
+    await sh(second, "ls /var/lib/pgraft/pg/PG_VERSION /etc/pgraft/pgraft.conf");
   });
 });
