@@ -1,10 +1,23 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStrictEquals } from "@std/assert";
 import { memoizeLast } from "./concurrency.ts";
 
-Deno.test("memoizeLast() computes again only when an argument changes", () => {
-  let calls = 0;
-  // The result ends with the number of computations so far.
-  const join = memoizeLast((a: string, b: string) => `${a}${b}${++calls}`);
+/** Returns a new array on each call, so a result's identity shows whether it was computed again. */
+function createPair(first: string, second: string): string[] {
+  return [first, second];
+}
 
-  assertEquals([join("a", "b"), join("a", "b"), join("a", "c"), join("b", "c")], ["ab1", "ab1", "ac2", "bc3"]);
+Deno.test("memoizeLast() reuses the result for the same arguments", () => {
+  const memoized = memoizeLast(createPair);
+  const result = memoized("a", "b");
+
+  assertEquals(result, ["a", "b"]);
+  assertStrictEquals(memoized("a", "b"), result);
+});
+
+Deno.test("memoizeLast() computes again when any one argument changes", () => {
+  const memoized = memoizeLast(createPair);
+  memoized("a", "b");
+
+  assertEquals(memoized("a", "c"), ["a", "c"]);
+  assertEquals(memoized("b", "c"), ["b", "c"]);
 });

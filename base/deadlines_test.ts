@@ -1,110 +1,115 @@
+// `Deadlines` tracks many deadlines that have the same timeout. `begin(expire)` starts one, and calls `expire` after
+// the timeout, unless the deadline's `met()` is called first.
+
 import { assertEquals } from "@std/assert";
-import type { Clock } from "./clock.ts";
+import { manualClock } from "../tests/kits/raft/http/clock_kit.ts";
 import { Deadlines } from "./timers.ts";
 
 const TIMEOUT_MS = 100;
 
-/** Deadlines on a fake clock that allows one timer at a time. */
-interface Fixture {
-  readonly deadlines: Deadlines;
-  readonly expired: string[];
-  /** Starts a deadline, and returns the function that marks it as met. */
-  begin(name: string): () => void;
-  /** Advances the clock. */
-  pass(ms: number): void;
-  /** When the timer runs out; null when none runs. */
-  dueMs(): number | null;
-}
-
-function createFixture(): Fixture {
-  let nowMs = 0;
-  let due: { readonly atMs: number; readonly run: () => void } | null = null;
-  const clock: Clock = {
-    nowMs: () => nowMs,
-    after: (delayMs, run) => {
-      assertEquals(due, null, "one timer at a time");
-      const timer = { atMs: nowMs + delayMs, run };
-      due = timer;
-      return {
-        cancel: () => {
-          if (due === timer) due = null;
-        },
-      };
-    },
-  };
+Deno.test("Deadlines expires each deadline at its own time", () => {
+  const clock = manualClock();
   const deadlines = new Deadlines(clock, TIMEOUT_MS);
   const expired: string[] = [];
-  return {
-    deadlines,
-    expired,
-    begin: (name) => deadlines.begin(() => expired.push(name)).met,
-    pass(ms): void {
-      const untilMs = nowMs + ms;
-      while (due !== null && due.atMs <= untilMs) {
-        nowMs = due.atMs;
-        const { run } = due;
-        due = null;
-        run();
-      }
-      nowMs = untilMs;
-    },
-    dueMs: () => due?.atMs ?? null,
-  };
-}
+  const gapMs = 30;
 
-Deno.test("Deadlines expires each deadline once, at its own time", () => {
-  const { begin, pass, expired } = createFixture();
+  deadlines.begin(() => expired.push("first"));
+  clock.pass(gapMs);
+  deadlines.begin(() => expired.push("second"));
 
-  begin("a");
-  pass(30);
-  begin("b");
-  pass(69);
+  clock.pass(TIMEOUT_MS - gapMs - 1);
   assertEquals(expired, []);
 
-  pass(1);
-  assertEquals(expired, ["a"]);
+  clock.pass(1);
+  assertEquals(expired, ["first"]);
 
-  pass(30);
-  assertEquals(expired, ["a", "b"]);
+  clock.pass(gapMs);
+  assertEquals(expired, ["first", "second"]);
+});
 
-  pass(1000);
-  assertEquals(expired, ["a", "b"]);
+Deno.test("Deadlines expires a deadline only once", () => {
+  const clock = manualClock();
+  const deadlines = new Deadlines(clock, TIMEOUT_MS);
+  const expired: string[] = [];
+  deadlines.begin(() => expired.push("first"));
+  clock.pass(TIMEOUT_MS / 2);
+  deadlines.begin(() => expired.push("second"));
+
+  clock.pass(10 * TIMEOUT_MS);
+
+  assertEquals(expired, ["first", "second"]);
 });
 
 Deno.test("Deadlines does not expire a deadline that was met", () => {
-  const { begin, pass, expired } = createFixture();
-  const markMet = begin("a");
+  const clock = manualClock();
+  const deadlines = new Deadlines(clock, TIMEOUT_MS);
+  const expired: string[] = [];
+  const first = deadlines.begin(() => expired.push("first"));
+  clock.pass(TIMEOUT_MS / 2);
+  deadlines.begin(() => expired.push("second"));
 
-  pass(10);
-  begin("b");
-  markMet();
-  pass(1000);
+  first.met();
+  clock.pass(10 * TIMEOUT_MS);
 
-  assertEquals(expired, ["b"]);
+  assertEquals(expired, ["second"]);
 });
 
-Deno.test("Deadlines runs one timer, and none while idle", () => {
-  const { begin, pass, dueMs } = createFixture();
-  assertEquals(dueMs(), null);
+Deno.test("Deadlines shares one timer among its deadlines", () => {
+  const clock = manualClock();
+  const deadlines = new Deadlines(clock, TIMEOUT_MS);
 
-  for (let i = 0; i < 10; i++) begin(`${i}`)();
-  assertEquals(dueMs(), TIMEOUT_MS);
+  for (let i = 0; i < 10; i++) deadlines.begin(() => {}).met();
+  clock.pass(TIMEOUT_MS - 1);
 
-  pass(TIMEOUT_MS);
-  assertEquals(dueMs(), null);
-
-  begin("late");
-  assertEquals(dueMs(), 2 * TIMEOUT_MS);
+  assertEquals(clock.timers(), 1);
 });
 
-Deno.test("Deadlines expires nothing after stop(), and keeps no timer", () => {
-  const { begin, pass, dueMs, deadlines, expired } = createFixture();
+Deno.test("Deadlines keeps to one timer when it sets it again for the next deadline", () => {
+  const clock = manualClock();
+  const deadlines = new Deadlines(clock, TIMEOUT_MS);
+  deadlines.begin(() => {});
+  clock.pass(TIMEOUT_MS / 2);
+  deadlines.begin(() => {});
 
-  begin("a");
+  clock.pass(TIMEOUT_MS / 2);
+
+  assertEquals(clock.timers(), 1);
+});
+
+Deno.test("Deadlines runs no timer while idle", () => {
+  const clock = manualClock();
+  const deadlines = new Deadlines(clock, TIMEOUT_MS);
+  assertEquals(clock.timers(), 0);
+
+  deadlines.begin(() => {}).met();
+  clock.pass(TIMEOUT_MS);
+
+  assertEquals(clock.timers(), 0);
+});
+
+Deno.test("Deadlines expires a deadline on time after an idle period", () => {
+  const clock = manualClock();
+  const deadlines = new Deadlines(clock, TIMEOUT_MS);
+  const expiryTimesMs: number[] = [];
+  deadlines.begin(() => {}).met();
+  clock.pass(TIMEOUT_MS);
+
+  deadlines.begin(() => expiryTimesMs.push(clock.nowMs()));
+  clock.pass(TIMEOUT_MS);
+
+  assertEquals(expiryTimesMs, [2 * TIMEOUT_MS]);
+});
+
+Deno.test("Deadlines.stop() cancels both pending and later deadlines", () => {
+  const clock = manualClock();
+  const deadlines = new Deadlines(clock, TIMEOUT_MS);
+  const expired: string[] = [];
+  deadlines.begin(() => expired.push("before"));
+
   deadlines.stop();
-  begin("b");
-  assertEquals(dueMs(), null);
+  deadlines.begin(() => expired.push("after"));
+  assertEquals(clock.timers(), 0);
 
-  pass(1000);
+  clock.pass(10 * TIMEOUT_MS);
   assertEquals(expired, []);
 });

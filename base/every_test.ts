@@ -1,75 +1,82 @@
 import { assert, assertEquals } from "@std/assert";
+import type { Clock, Timer } from "./clock.ts";
 import { delayToNextTick, every } from "./timers.ts";
 
-/** A fake clock with one timer, which the test fires. */
-function createFakeClock(startMs: number): {
-  clock: Parameters<typeof every>[0];
-  /** Fires the timer `lateMs` after it is due, and returns that time. */
-  next(lateMs?: number): number;
-  isArmed(): boolean;
-} {
-  let nowMs = startMs;
-  let due: { readonly atMs: number; readonly run: () => void } | null = null;
-  return {
-    clock: {
-      nowMs: () => nowMs,
-      after: (delayMs, run) => {
-        due = { atMs: nowMs + delayMs, run };
-        return {
-          cancel: () => {
-            due = null;
-          },
-        };
-      },
-    },
-    next(lateMs = 0): number {
-      assert(due !== null);
-      nowMs = due.atMs + lateMs;
-      const { run } = due;
-      due = null;
-      run();
-      return nowMs;
-    },
-    isArmed: () => due !== null,
-  };
+const PERIOD_MS = 250;
+
+/** A clock with one timer, which the test fires. */
+class FakeClock implements Clock {
+  #nowMs: number;
+  #timer: { readonly dueMs: number; readonly run: () => void } | null = null;
+
+  constructor({ startMs = 0 } = {}) {
+    this.#nowMs = startMs;
+  }
+
+  nowMs(): number {
+    return this.#nowMs;
+  }
+
+  after(delayMs: number, run: () => void): Timer {
+    this.#timer = { dueMs: this.#nowMs + delayMs, run };
+    return { cancel: () => this.#timer = null };
+  }
+
+  hasTimer(): boolean {
+    return this.#timer !== null;
+  }
+
+  /** Advances to `lateMs` after the timer is due, and runs it. */
+  fireTimer({ lateMs = 0 } = {}): void {
+    assert(this.#timer !== null, "No timer is set");
+    const { dueMs, run } = this.#timer;
+    this.#nowMs = dueMs + lateMs;
+    this.#timer = null;
+    run();
+  }
 }
 
 Deno.test("every() calls at multiples of its period, however late a call came", () => {
-  const { clock, next } = createFakeClock(1020);
-  let calls = 0;
+  const clock = new FakeClock({ startMs: 1020 });
+  const callTimesMs: number[] = [];
+  every(clock, PERIOD_MS, () => callTimesMs.push(clock.nowMs()));
 
-  every(clock, 250, () => calls += 1);
+  clock.fireTimer();
+  clock.fireTimer({ lateMs: 3 });
+  clock.fireTimer();
+  clock.fireTimer({ lateMs: 600 });
+  clock.fireTimer();
 
-  assertEquals(next(), 1250);
-  assertEquals(next(3), 1503);
-  assertEquals(next(), 1750);
-  assertEquals(next(600), 2600);
-  assertEquals(next(), 2750);
-  assertEquals(calls, 5);
+  assertEquals(callTimesMs, [1250, 1500 + 3, 1750, 2000 + 600, 2750]);
 });
 
 Deno.test("every() does not call twice for a timer that ran early", () => {
-  const { clock, next } = createFakeClock(0);
-  every(clock, 250, () => {});
+  const clock = new FakeClock();
+  const callTimesMs: number[] = [];
+  every(clock, PERIOD_MS, () => callTimesMs.push(clock.nowMs()));
 
-  assertEquals(next(-0.4), 249.6);
-  assertEquals(next(), 500);
+  clock.fireTimer({ lateMs: -0.4 });
+  clock.fireTimer();
+
+  assertEquals(callTimesMs, [249.6, 500]);
 });
 
-Deno.test("every() coincides with a timer whose period divides its own", () => {
-  for (const nowMs of [0, 17, 249, 251, 499.5, 1234.5]) {
-    const slowTickMs = nowMs + delayToNextTick(nowMs, 1000);
-    let fastTickMs = nowMs + delayToNextTick(nowMs, 250);
-    while (fastTickMs < slowTickMs) fastTickMs += delayToNextTick(fastTickMs, 250);
-    assertEquals(fastTickMs, slowTickMs);
+Deno.test("every() can be cancelled from within a call", () => {
+  const clock = new FakeClock();
+  const timer = every(clock, PERIOD_MS, () => timer.cancel());
+
+  clock.fireTimer();
+
+  assert(!clock.hasTimer());
+});
+
+Deno.test("delayToNextTick() makes ticks coincide if one period divides the other", () => {
+  for (const startMs of [0, 17, 249, 251, 499.5, 1234.5]) {
+    const slowTickMs = startMs + delayToNextTick(startMs, 4 * PERIOD_MS);
+
+    let fastTickMs = startMs;
+    while (fastTickMs < slowTickMs) fastTickMs += delayToNextTick(fastTickMs, PERIOD_MS);
+
+    assertEquals(fastTickMs, slowTickMs, `starting at ${startMs}`);
   }
-});
-
-Deno.test("every() stops once cancelled, also from within a call", () => {
-  const { clock, next, isArmed } = createFakeClock(0);
-  const timer = every(clock, 250, () => timer.cancel());
-
-  next();
-
-  assert(!isArmed());
 });

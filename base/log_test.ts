@@ -1,12 +1,20 @@
 import { assertEquals } from "@std/assert";
 import { plainTextLog } from "./log.ts";
 
-Deno.test("a plain text log prints the message and its defined fields", () => {
+Deno.test("plainTextLog() prints the message without the level or the event code", () => {
   const lines: string[] = [];
-  const log = plainTextLog((text) => lines.push(text));
+  const log = plainTextLog((line) => lines.push(line));
 
-  log("info", "started", "Started");
-  log("warning", "failed", "Failed", { path: "/wal", hint: undefined, attempts: 0 });
+  log("info", "event_code", "Started");
 
-  assertEquals(lines, ["Started", "Failed (path: /wal, attempts: 0)"]);
+  assertEquals(lines, ["Started"]);
+});
+
+Deno.test("plainTextLog() appends the fields that are defined", () => {
+  const lines: string[] = [];
+  const log = plainTextLog((line) => lines.push(line));
+
+  log("warning", "event_code", "Failed", { path: "/wal", hint: undefined, attempts: 0 });
+
+  assertEquals(lines, ["Failed (path: /wal, attempts: 0)"]);
 });

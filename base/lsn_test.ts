@@ -1,11 +1,12 @@
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { formatLsn, parseLsn } from "./lsn.ts";
 
-Deno.test("parseLsn() and formatLsn() are inverse", () => {
-  const texts = ["0/0", "0/1", "0/FFFFFFFF", "1/0", "16/B374D848", "1FFFFF/FFFFFFFF"];
-  for (const text of texts) {
+Deno.test("formatLsn() reverses parseLsn()", () => {
+  for (const text of ["0/0", "0/1", "0/FFFFFFFF", "1/0", "16/B374D848", "1FFFFF/FFFFFFFF"]) {
     const lsn = parseLsn(text);
-    assertEquals(lsn === null ? null : formatLsn(lsn), text);
+
+    assert(lsn !== null, text);
+    assertEquals(formatLsn(lsn), text);
   }
 });
 
@@ -20,6 +21,6 @@ Deno.test("parseLsn() rejects text that is not an LSN", () => {
 });
 
 Deno.test("parseLsn() rejects an LSN above Number.MAX_SAFE_INTEGER", () => {
-  assertEquals(parseLsn("200000/0"), null);
+  assertEquals(parseLsn("200000/0"), null); // 2 ** 53
   assertEquals(parseLsn("FFFFFFFF/FFFFFFFF"), null);
 });

@@ -2,10 +2,11 @@ import { assertEquals, assertRejects } from "@std/assert";
 import type { Clock } from "./clock.ts";
 import { RateLimiter } from "./rate_limiter.ts";
 
-const { signal } = new AbortController();
+const NEVER_ABORTED = new AbortController().signal;
+const NO_LIMIT = 0;
 
-/** A clock on which every wait ends at once, and advances the time. */
-function skippingClock(onWait: () => void = () => {}): Clock {
+/** A clock that starts at 0, and jumps ahead instead of waiting. It calls `onWait` during each wait. */
+function createInstantClock({ onWait = (): void => {} } = {}): Clock {
   let nowMs = 0;
   return {
     nowMs: () => nowMs,
@@ -19,35 +20,36 @@ function skippingClock(onWait: () => void = () => {}): Clock {
 }
 
 Deno.test("RateLimiter shares its rate among concurrent tasks", async () => {
-  const clock = skippingClock();
-  const limiter = new RateLimiter(clock, () => 1000);
+  const bytesPerSecond = 1000;
+  const clock = createInstantClock();
+  const limiter = new RateLimiter(clock, () => bytesPerSecond);
 
-  await Promise.all([500, 2000, 100, 1].map((bytes) => limiter.admit(bytes, signal)));
+  await Promise.all([500, 2000, 100, 1].map((bytes) => limiter.admit(bytes, NEVER_ABORTED)));
 
-  // The last task waits for the 2,600 bytes before it, at 1,000 bytes per second.
-  assertEquals(clock.nowMs(), 2600);
+  // The last task waits one millisecond for each byte of the tasks before it.
+  assertEquals(clock.nowMs(), 500 + 2000 + 100);
 });
 
-Deno.test("RateLimiter releases a waiting task when the limit is removed", async () => {
-  let rate = 1;
+Deno.test("RateLimiter releases a waiting task within a second when the limit is removed", async () => {
+  let bytesPerSecond = 1;
+  const clock = createInstantClock({ onWait: () => bytesPerSecond = NO_LIMIT });
+  const limiter = new RateLimiter(clock, () => bytesPerSecond);
+  // This task is admitted at once, and uses up the next million seconds.
+  await limiter.admit(1_000_000, NEVER_ABORTED);
 
-  // A rate of 0 means no limit.
-  const clock = skippingClock(() => rate = 0);
-  const limiter = new RateLimiter(clock, () => rate);
+  await limiter.admit(1_000_000, NEVER_ABORTED);
 
-  await limiter.admit(1_000_000, signal);
-  await limiter.admit(1_000_000, signal);
-
-  // The task rechecks the rate after one second, instead of waiting for a million.
   assertEquals(clock.nowMs(), 1000);
 });
 
-Deno.test("RateLimiter rejects an aborted wait, and still admits the next task", async () => {
+Deno.test("RateLimiter rejects only the task whose wait is aborted", async () => {
+  const bytesPerSecond = 1;
   const controller = new AbortController();
-  const limiter = new RateLimiter(skippingClock(() => controller.abort()), () => 1);
-
-  await limiter.admit(5, signal);
+  const clock = createInstantClock({ onWait: () => controller.abort() });
+  const limiter = new RateLimiter(clock, () => bytesPerSecond);
+  // This task is admitted at once, and makes the next ones wait.
+  await limiter.admit(5, NEVER_ABORTED);
 
   await assertRejects(() => limiter.admit(5, controller.signal));
-  await limiter.admit(5, signal);
+  await limiter.admit(5, NEVER_ABORTED);
 });

@@ -1,23 +1,38 @@
 import { assertEquals } from "@std/assert";
 import { transientChunksOf } from "./streams.ts";
 
-Deno.test("transientChunksOf() reads all chunks into the same memory", async () => {
+/** Returns a response whose body arrives in two reads. */
+function responseInTwoChunks(first: Uint8Array<ArrayBuffer>, second: Uint8Array<ArrayBuffer>): Response {
   const body = new ReadableStream({
     type: "bytes",
-    start(controller): void {
-      controller.enqueue(Uint8Array.of(1, 2));
-    },
+    start: (controller) => controller.enqueue(first),
     pull(controller): void {
-      controller.enqueue(Uint8Array.of(3));
+      controller.enqueue(second);
       controller.close();
     },
   });
-  const seen: { chunk: number[]; memory: number[] }[] = [];
+  return new Response(body);
+}
 
-  for await (const chunk of transientChunksOf(new Response(body), new AbortController().signal)) {
-    seen.push({ chunk: [...chunk], memory: [...new Uint8Array(chunk.buffer, 0, 2)] });
+const NEVER_ABORTED = new AbortController().signal;
+
+Deno.test("transientChunksOf() yields each chunk of a response", async () => {
+  const response = responseInTwoChunks(Uint8Array.of(1, 2), Uint8Array.of(3));
+  const chunks: number[][] = [];
+
+  for await (const chunk of transientChunksOf(response, NEVER_ABORTED)) chunks.push([...chunk]);
+
+  assertEquals(chunks, [[1, 2], [3]]);
+});
+
+Deno.test("transientChunksOf() reads all chunks into the same memory", async () => {
+  const response = responseInTwoChunks(Uint8Array.of(1, 2), Uint8Array.of(3));
+  const bufferStarts: number[][] = [];
+
+  for await (const chunk of transientChunksOf(response, NEVER_ABORTED)) {
+    bufferStarts.push([...new Uint8Array(chunk.buffer, 0, 2)]);
   }
 
   // The second chunk overwrites the first byte, and the 2 of the first chunk is still behind it.
-  assertEquals(seen, [{ chunk: [1, 2], memory: [1, 2] }, { chunk: [3], memory: [3, 2] }]);
+  assertEquals(bufferStarts, [[1, 2], [3, 2]]);
 });

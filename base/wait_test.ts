@@ -1,93 +1,150 @@
-import { assertEquals, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { getEventListeners } from "node:events";
+import { manualClock } from "../tests/kits/raft/http/clock_kit.ts";
 import { systemClock } from "./clock.ts";
 import { pause, pollUntil, waitForChange, withDeadline, withTimeout } from "./wait.ts";
 
 const LONG_MS = 60_000;
+const SHORT_MS = 1;
+/** A timeout that no test reaches. */
+const LONG_TIMEOUT = { clock: systemClock(), timeoutMs: LONG_MS };
+const SHORT_TIMEOUT = { clock: systemClock(), timeoutMs: SHORT_MS };
 
-/** Returns an abort controller, and the number of listeners on its signal. */
-function countingController(): { abort: AbortController; listeners(): number } {
-  const abort = new AbortController();
-  const { signal } = abort;
-  const add = signal.addEventListener.bind(signal);
-  const remove = signal.removeEventListener.bind(signal);
-  let listeners = 0;
-  Object.assign(signal, {
-    addEventListener: (...args: Parameters<typeof add>) => {
-      listeners += 1;
-      add(...args);
-    },
-    removeEventListener: (...args: Parameters<typeof remove>) => {
-      listeners -= 1;
-      remove(...args);
-    },
-  });
-  return { abort, listeners: () => listeners };
+function countListeners(signal: AbortSignal): number {
+  return getEventListeners(signal, "abort").length;
+}
+
+/** A number that notifies its listeners of each change. */
+class Observable {
+  value = 0;
+  readonly listeners = new Set<() => void>();
+
+  readonly onChange = (listener: () => void): () => void => {
+    this.listeners.add(listener);
+    return () => this.listeners.delete(listener);
+  };
+
+  set(value: number): void {
+    this.value = value;
+    for (const listener of this.listeners) listener();
+  }
+}
+
+/** Waits until the signal aborts, and returns the name of the reason. */
+async function waitForAbortReason(signal: AbortSignal): Promise<string> {
+  await pause(systemClock(), LONG_MS, signal);
+  return signal.reason.name;
 }
 
 Deno.test("pause() leaves no listener on a long-lived signal", async () => {
-  const { abort, listeners } = countingController();
-  for (let i = 0; i < 3; i++) await pause(systemClock(), 1, abort.signal);
+  const { signal } = new AbortController();
 
-  assertEquals(listeners(), 0);
+  for (let i = 0; i < 3; i++) await pause(systemClock(), SHORT_MS, signal);
+
+  assertEquals(countListeners(signal), 0);
 });
 
-Deno.test("pause() resolves when its signal is aborted, and leaves no timer", async () => {
-  const { abort, listeners } = countingController();
-  const waiting = pause(systemClock(), LONG_MS, abort.signal);
-  assertEquals(listeners(), 1);
+Deno.test("pause() ends without leaving a listener or timer when its signal is aborted", async () => {
+  const clock = manualClock();
+  const controller = new AbortController();
+  const pausing = pause(clock, LONG_MS, controller.signal);
+  assertEquals(countListeners(controller.signal), 1);
 
-  abort.abort();
-  await waiting;
-  assertEquals(listeners(), 0);
+  controller.abort();
+  await pausing;
+
+  assertEquals(countListeners(controller.signal), 0);
+  assertEquals(clock.timers(), 0);
 });
 
 Deno.test("pause() resolves immediately if its signal is already aborted", async () => {
-  await pause(systemClock(), LONG_MS, AbortSignal.abort());
+  // This clock stands still, so any wait would hang.
+  await pause(manualClock(), LONG_MS, AbortSignal.abort());
 });
 
-const LONG = { clock: systemClock(), timeoutMs: LONG_MS };
-const SHORT = { ...LONG, timeoutMs: 1 };
+Deno.test("withTimeout() returns the value of a promise that resolves in time", async () => {
+  assertEquals(await withTimeout(Promise.resolve(1), LONG_TIMEOUT), { value: 1 });
+});
 
-Deno.test("withTimeout() returns the value, the error or null, and leaves no timer", async () => {
-  assertEquals(await withTimeout(Promise.resolve(1), LONG), { value: 1 });
-  await assertRejects(() => withTimeout(Promise.reject(new Error("no")), LONG));
+Deno.test("withTimeout() throws the error of a promise that rejects in time", async () => {
+  await assertRejects(() => withTimeout(Promise.reject(new Error("Broken")), LONG_TIMEOUT), Error, "Broken");
+});
 
+Deno.test("withTimeout() leaves no timer once the promise has settled", async () => {
+  const clock = manualClock();
+
+  await withTimeout(Promise.resolve(1), { clock, timeoutMs: LONG_MS });
+  await assertRejects(() => withTimeout(Promise.reject(new Error("Broken")), { clock, timeoutMs: LONG_MS }));
+
+  assertEquals(clock.timers(), 0);
+});
+
+Deno.test("withTimeout() returns null on a timeout, even if the promise rejects later", async () => {
   const late = Promise.withResolvers<void>();
-  assertEquals(await withTimeout(late.promise, SHORT), null);
-  late.reject(new Error("A late error is not an unhandled rejection"));
+
+  const result = await withTimeout(late.promise, SHORT_TIMEOUT);
+  late.reject(new Error("If this rejection were unhandled, it would fail the test run"));
+
+  assertEquals(result, null);
 });
 
-Deno.test("waitForChange() sees a condition that holds for one change only, and unsubscribes", async () => {
-  const listeners = new Set<() => void>();
-  const onChange = (listener: () => void): () => void => {
-    listeners.add(listener);
-    return () => listeners.delete(listener);
-  };
-  let value = 0;
-  const waiting = waitForChange(onChange, () => value === 1, LONG);
+Deno.test("waitForChange() sees a condition that holds for one change only", async () => {
+  const observable = new Observable();
+  const waiting = waitForChange(observable.onChange, () => observable.value === 1, LONG_TIMEOUT);
 
-  for (value of [1, 2]) for (const listener of listeners) listener();
+  observable.set(1);
+  observable.set(2);
 
-  assertEquals(await waiting, true);
-  assertEquals(await waitForChange(onChange, () => false, SHORT), false);
-  assertEquals(listeners.size, 0);
+  assert(await waiting);
 });
 
-Deno.test("pollUntil() returns the first non-null value, or null on a timeout or an abort", async () => {
+Deno.test("waitForChange() returns false on a timeout", async () => {
+  const observable = new Observable();
+
+  assert(!await waitForChange(observable.onChange, () => false, SHORT_TIMEOUT));
+});
+
+Deno.test("waitForChange() unsubscribes, whether it succeeds or times out", async () => {
+  const observable = new Observable();
+  const succeeding = waitForChange(observable.onChange, () => observable.value === 1, LONG_TIMEOUT);
+  const timingOut = waitForChange(observable.onChange, () => false, SHORT_TIMEOUT);
+
+  observable.set(1);
+  await Promise.all([succeeding, timingOut]);
+
+  assertEquals(observable.listeners.size, 0);
+});
+
+Deno.test("pollUntil() returns the first value that is not null, even a falsy one", async () => {
   const values = [null, null, 0];
-  const everyMs = 1;
-  assertEquals(await pollUntil(() => values.shift(), { ...LONG, everyMs }), 0);
-  assertEquals(await pollUntil(() => null, { ...SHORT, everyMs }), null);
 
-  const signal = AbortSignal.abort();
-  assertEquals(await pollUntil(() => null, { ...LONG, everyMs, signal }), null);
+  const result = await pollUntil(() => values.shift(), { ...LONG_TIMEOUT, everyMs: SHORT_MS });
+
+  assertEquals(result, 0);
 });
 
-Deno.test("withDeadline() distinguishes a timeout from the parent's abort", async () => {
-  const reason = async (signal: AbortSignal): Promise<string> => {
-    await pause(LONG.clock, LONG_MS, signal);
-    return signal.reason.name;
-  };
-  assertEquals(await withDeadline(LONG.clock, 1, undefined, reason), "TimeoutError");
-  assertEquals(await withDeadline(LONG.clock, LONG_MS, AbortSignal.abort(), reason), "AbortError");
+Deno.test("pollUntil() returns null on a timeout", async () => {
+  const result = await pollUntil(() => null, { ...SHORT_TIMEOUT, everyMs: SHORT_MS });
+
+  assertEquals(result, null);
+});
+
+Deno.test("pollUntil() returns null when its signal is aborted", async () => {
+  const result = await pollUntil(() => null, { ...LONG_TIMEOUT, everyMs: SHORT_MS, signal: AbortSignal.abort() });
+
+  assertEquals(result, null);
+});
+
+Deno.test("withDeadline() aborts its work with a TimeoutError at the deadline", async () => {
+  const noParentSignal = undefined;
+
+  const reason = await withDeadline(systemClock(), SHORT_MS, noParentSignal, waitForAbortReason);
+
+  assertEquals(reason, "TimeoutError");
+});
+
+Deno.test("withDeadline() passes on the reason of an aborted parent signal", async () => {
+  const reason = await withDeadline(systemClock(), LONG_MS, AbortSignal.abort(), waitForAbortReason);
+
+  assertEquals(reason, "AbortError");
 });

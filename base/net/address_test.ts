@@ -1,40 +1,45 @@
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { formatHostPort, isLoopback, isUnspecified, parseHost, parseHostPort } from "./address.ts";
 
-Deno.test("parseHostPort() reads names, IPv4 and bracketed IPv6", () => {
-  const table: readonly (readonly [text: string, normalized: string | null])[] = [
-    ["10.0.0.1:7400", "10.0.0.1:7400"],
-    ["localhost:1", "localhost:1"],
-    ["Node-1.Example.org:65535", "node-1.example.org:65535"],
-    ["my_node:7400", "my_node:7400"],
-    ["[::1]:7400", "[::1]:7400"],
-    ["[0:0::1]:7400", "[::1]:7400"],
-    ["[2001:DB8::5]:7400", "[2001:db8::5]:7400"],
-    ["0.0.0.0:7400", "0.0.0.0:7400"],
-    ["::1:7400", null],
-    ["[::1]", null],
-    ["[::1:7400", null],
-    ["[zz]:7400", null],
-    ["[fe80::1%eth0]:7400", null],
-    ["10.0.0.1", null],
-    ["10.0.0.256:1", null],
-    ["10.0.1:1", null],
-    ["01.2.3.4:1", null],
-    ["10.0.0.1:0", null],
-    ["10.0.0.1:65536", null],
-    ["10.0.0.1:", null],
-    ["10.0.0.1:+1", null],
-    [":7400", null],
-    ["*:7400", null],
-    ["a..b:7400", null],
-    ["a b:7400", null],
-    ["-a:7400", null],
-    ["", null],
-  ];
-  for (const [text, expected] of table) {
-    const address = parseHostPort(text);
-    const written = address === null ? null : formatHostPort(address);
-    assertEquals(written, expected, `address ${JSON.stringify(text)}`);
+/** Parses an address and formats it again. Returns null if it is rejected. */
+function normalize(text: string): string | null {
+  const address = parseHostPort(text);
+  return address === null ? null : formatHostPort(address);
+}
+
+Deno.test("parseHostPort() accepts a host name or an IP address with a port", () => {
+  for (const text of ["10.0.0.1:7400", "0.0.0.0:7400", "localhost:1", "my_node:7400", "[::1]:7400"]) {
+    assertEquals(normalize(text), text);
+  }
+});
+
+Deno.test("parseHostPort() normalizes the spelling of the host", () => {
+  assertEquals(normalize("Node-1.Example.org:65535"), "node-1.example.org:65535");
+  assertEquals(normalize("[0:0::1]:7400"), "[::1]:7400");
+  assertEquals(normalize("[2001:DB8::5]:7400"), "[2001:db8::5]:7400");
+});
+
+Deno.test("parseHostPort() rejects a missing or invalid port", () => {
+  for (const text of ["", "[::1]", "10.0.0.1", "10.0.0.1:", "10.0.0.1:0", "10.0.0.1:65536", "10.0.0.1:+1"]) {
+    assertEquals(parseHostPort(text), null, text);
+  }
+});
+
+Deno.test("parseHostPort() rejects an IPv6 address that is malformed, lacks brackets or has a zone", () => {
+  for (const text of ["[zz]:7400", "::1:7400", "[::1:7400", "[fe80::1%eth0]:7400"]) {
+    assertEquals(parseHostPort(text), null, text);
+  }
+});
+
+Deno.test("parseHostPort() rejects a malformed IPv4 address", () => {
+  for (const text of ["10.0.0.256:1", "10.0.1:1", "01.2.3.4:1"]) {
+    assertEquals(parseHostPort(text), null, text);
+  }
+});
+
+Deno.test("parseHostPort() rejects a malformed host name", () => {
+  for (const text of [":7400", "*:7400", "a..b:7400", "a b:7400", "-a:7400"]) {
+    assertEquals(parseHostPort(text), null, text);
   }
 });
 
@@ -47,22 +52,16 @@ Deno.test("parseHost() rejects a name longer than the 253 characters of DNS", ()
   assertEquals(parseHost("a".repeat(254)), null);
 });
 
-Deno.test("isLoopback() and isUnspecified() recognize loopback and wildcard addresses", () => {
-  const table: readonly (readonly [host: string, loopback: boolean, unspecified: boolean])[] = [
-    ["localhost", true, false],
-    ["127.0.0.1", true, false],
-    ["127.8.9.10", true, false],
-    ["::1", true, false],
-    ["::ffff:127.0.0.1", true, false],
-    ["::ffff:10.0.0.1", false, false],
-    ["::ffff:localhost", false, false],
-    ["0.0.0.0", false, true],
-    ["::", false, true],
-    ["10.0.0.1", false, false],
-    ["127.example.org", false, false],
-  ];
-  for (const [host, loopback, unspecified] of table) {
-    assertEquals(isLoopback(host), loopback, host);
-    assertEquals(isUnspecified(host), unspecified, host);
-  }
+const LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "127.8.9.10", "::1", "::ffff:127.0.0.1"];
+const WILDCARD_HOSTS = ["0.0.0.0", "::"];
+const OTHER_HOSTS = ["10.0.0.1", "::ffff:10.0.0.1", "::ffff:localhost", "127.example.org"];
+
+Deno.test("isLoopback() accepts only loopback addresses", () => {
+  for (const host of LOOPBACK_HOSTS) assert(isLoopback(host), host);
+  for (const host of [...WILDCARD_HOSTS, ...OTHER_HOSTS]) assert(!isLoopback(host), host);
+});
+
+Deno.test("isUnspecified() accepts only wildcard addresses", () => {
+  for (const host of WILDCARD_HOSTS) assert(isUnspecified(host), host);
+  for (const host of [...LOOPBACK_HOSTS, ...OTHER_HOSTS]) assert(!isUnspecified(host), host);
 });

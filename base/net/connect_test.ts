@@ -1,15 +1,31 @@
 import { assertEquals } from "@std/assert";
 import { probePort } from "./connect.ts";
 
-Deno.test("probePort() distinguishes a refused connection, a listener and no answer", async () => {
-  const { signal } = new AbortController();
-  const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-  const address = { host: "127.0.0.1", port: listener.addr.port };
-  assertEquals((await probePort(address, signal)).kind, "listening");
+const HOST = "127.0.0.1";
+const NEVER_ABORTED = new AbortController().signal;
 
-  listener.close();
-  assertEquals((await probePort(address, signal)).kind, "refused");
+/** Returns a port on which nothing listens. */
+function closedPort(): number {
+  using listener = Deno.listen({ hostname: HOST, port: 0 });
+  return listener.addr.port;
+}
 
-  const aborted = AbortSignal.abort();
-  assertEquals((await probePort(address, aborted)).kind, "unknown");
+Deno.test("probePort() reports a port that has a listener", async () => {
+  using listener = Deno.listen({ hostname: HOST, port: 0 });
+
+  const result = await probePort({ host: HOST, port: listener.addr.port }, NEVER_ABORTED);
+
+  assertEquals(result.kind, "listening");
+});
+
+Deno.test("probePort() reports a refused connection", async () => {
+  const result = await probePort({ host: HOST, port: closedPort() }, NEVER_ABORTED);
+
+  assertEquals(result.kind, "refused");
+});
+
+Deno.test("probePort() draws no conclusion from an aborted attempt", async () => {
+  const result = await probePort({ host: HOST, port: closedPort() }, AbortSignal.abort());
+
+  assertEquals(result.kind, "unknown");
 });

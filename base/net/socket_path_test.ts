@@ -1,25 +1,40 @@
+// Linux limits the path of a Unix socket to 107 bytes. `openSocketPath()` provides a short alias for a longer one.
+
 import { assert, assertEquals } from "@std/assert";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { openSocketPath } from "./socket_path.ts";
 
-Deno.test("a socket whose path is too long for the kernel can be listened on and connected to", async () => {
-  const root = await Deno.makeTempDir({ prefix: "pgraft-socket-" });
-  try {
-    const directory = `${root}/${"long".repeat(40)}`;
+/** Creates a directory with a name of 160 bytes, and returns the path for a socket in it. */
+async function createLongPath(root: string): Promise<string> {
+  const directory = `${root}/${"x".repeat(160)}`;
+  await Deno.mkdir(directory);
+  return `${directory}/a.sock`;
+}
 
-    await Deno.mkdir(directory);
-    const path = `${directory}/a.sock`;
-    using listenPath = openSocketPath(path);
-    using listener = Deno.listen({ transport: "unix", path: listenPath.path });
-    assert((await Deno.lstat(path)).isSocket);
+Deno.test("openSocketPath() lets a server create its socket at a long path", () =>
+  withTempDirectory(async (root) => {
+    const longPath = await createLongPath(root);
 
-    using connectPath = openSocketPath(path);
-    using client = await Deno.connect({ transport: "unix", path: connectPath.path });
+    using alias = openSocketPath(longPath);
+    using _listener = Deno.listen({ transport: "unix", path: alias.path });
+
+    const file = await Deno.lstat(longPath);
+    assert(file.isSocket);
+  }));
+
+Deno.test("openSocketPath() lets a client reach a socket at a long path", () =>
+  withTempDirectory(async (root) => {
+    const longPath = await createLongPath(root);
+    using serverAlias = openSocketPath(longPath);
+    using listener = Deno.listen({ transport: "unix", path: serverAlias.path });
+    const sent = Uint8Array.of(7);
+
+    using clientAlias = openSocketPath(longPath);
+    using client = await Deno.connect({ transport: "unix", path: clientAlias.path });
+    await client.write(sent);
+
     using server = await listener.accept();
-    await client.write(new Uint8Array([7]));
-    const received = new Uint8Array(1);
+    const received = new Uint8Array(sent.length);
     await server.read(received);
-    assertEquals(received[0], 7);
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
-});
+    assertEquals(received, sent);
+  }));

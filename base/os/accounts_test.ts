@@ -1,22 +1,41 @@
 import { assertEquals } from "@std/assert";
 import { currentUserAndGroup, findAccount, findGroup } from "./accounts.ts";
 
-Deno.test("findAccount() finds users by name and uid, and returns null for unknown ones", () => {
+/** Runs the `id` program, and returns what it prints. */
+async function runId(...args: string[]): Promise<string> {
+  const { stdout } = await new Deno.Command("id", { args }).output();
+  return new TextDecoder().decode(stdout).trim();
+}
+
+Deno.test("findAccount() finds a user by name", () => {
   const root = findAccount("root");
-  assertEquals([root?.uid, root?.gid, root?.home], [0, 0, "/root"]);
-  assertEquals(findAccount(0), root);
+
+  assertEquals(root?.uid, 0);
+  assertEquals(root?.gid, 0);
+  assertEquals(root?.home, "/root");
+});
+
+Deno.test("findAccount() finds a user by uid", () => {
+  assertEquals(findAccount(0), findAccount("root"));
+});
+
+Deno.test("findAccount() returns null for an unknown user", () => {
   assertEquals(findAccount("no-such-user"), null);
 });
 
-Deno.test("findGroup() finds groups by name, and returns null for unknown ones", () => {
-  assertEquals([findGroup("root"), findGroup("no-such-group")], [0, null]);
+Deno.test("findGroup() returns the gid of a group", () => {
+  assertEquals(findGroup("root"), 0);
+  // This gid varies by distribution, but it is that of the user with the same name.
   assertEquals(findGroup("daemon"), findAccount("daemon")?.gid);
 });
 
-Deno.test("currentUserAndGroup() returns this process's user and group", async () => {
-  const runId = async (flag: string): Promise<string> => {
-    const { stdout } = await new Deno.Command("id", { args: [flag, "-n"] }).output();
-    return new TextDecoder().decode(stdout).trim();
-  };
-  assertEquals(currentUserAndGroup(), { user: await runId("-u"), group: await runId("-g") });
+Deno.test("findGroup() returns null for an unknown group", () => {
+  assertEquals(findGroup("no-such-group"), null);
+});
+
+Deno.test("currentUserAndGroup() agrees with the id program", async () => {
+  const user = await runId("-u", "-n");
+  const group = await runId("-g", "-n");
+
+  assertEquals(currentUserAndGroup(), { user, group });
 });

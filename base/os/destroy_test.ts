@@ -1,4 +1,8 @@
-import { assertEquals } from "@std/assert";
+// Whatever deletes or overwrites data goes through `destroy()`. The caller has to give a reason why that data is not
+// the only good copy, and the reason is logged.
+
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { describeLogEvent } from "../log.ts";
 import { destroy, destroyPath, logDestructionTo } from "./destroy.ts";
@@ -6,6 +10,10 @@ import { pathExists } from "./files.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+/** The reason for deleting temporary data. */
+const SCRATCH = { kind: "scratch" } as const;
+
+/** Collects what `destroy()` logs, as "LEVEL: MESSAGE", until it is disposed of. */
 function captureLog(): Disposable & { readonly lines: string[] } {
   const lines: string[] = [];
   logDestructionTo((level, _code, message, fields) => lines.push(`${level}: ${describeLogEvent(message, fields)}`));
@@ -15,23 +23,47 @@ function captureLog(): Disposable & { readonly lines: string[] } {
 Deno.test("destroy() logs the reason before it acts", async (t) => {
   using log = captureLog();
   const reason = { kind: "diverged", epoch: 3, sinceLsn: 0x60 } as const;
-  const logged = await destroy("Rewinding it", reason, () => Promise.resolve([...log.lines]));
+  const readLog = (): Promise<string[]> => Promise.resolve([...log.lines]);
 
-  assertEquals(logged.map((line) => line.split(":")[0]), ["info"]);
-  await assertWording(t, logged);
-});
+  const linesSeenByAction = await destroy("Rewinding it", reason, readLog);
 
-Deno.test("destroyPath() deletes a directory and a dangling link, and logs nothing for a missing path", async () => {
-  using log = captureLog();
-  const directory = await Deno.makeTempDir();
-
-  await Deno.symlink("nowhere", `${directory}/link`);
-  for (const path of [`${directory}/link`, directory, directory]) await destroyPath(path, { kind: "scratch" });
-
-  assertEquals([await pathExists(directory), log.lines.length], [false, 2]);
+  assertEquals(linesSeenByAction.length, 1);
+  assertMatch(linesSeenByAction.join(), /^info:/);
+  await assertWording(t, linesSeenByAction);
 });
 
 Deno.test("destroy() does not compile with a reason that lacks its evidence", async () => {
   // @ts-expect-error: it does not say which primary has the WAL.
   await destroy("Deleting it", { kind: "held_by_primary" }, () => Promise.resolve());
 });
+
+Deno.test("destroyPath() deletes a directory", async () => {
+  using log = captureLog();
+  const directory = await Deno.makeTempDir();
+
+  await destroyPath(directory, SCRATCH);
+
+  assert(!await pathExists(directory));
+  assertEquals(log.lines.length, 1);
+});
+
+Deno.test("destroyPath() deletes a dangling link", () =>
+  withTempDirectory(async (directory) => {
+    using log = captureLog();
+    const link = `${directory}/link`;
+    await Deno.symlink("nowhere", link);
+
+    await destroyPath(link, SCRATCH);
+
+    assert(!await pathExists(link));
+    assertEquals(log.lines.length, 1);
+  }));
+
+Deno.test("destroyPath() logs nothing for a missing path", () =>
+  withTempDirectory(async (directory) => {
+    using log = captureLog();
+
+    await destroyPath(`${directory}/missing`, SCRATCH);
+
+    assertEquals(log.lines, []);
+  }));

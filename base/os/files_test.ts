@@ -1,54 +1,103 @@
-import { assertEquals, assertRejects } from "@std/assert";
-import { join } from "node:path";
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { listNames, pathExists, readTextFileIfExists, removeIfExists, writePrivateFile } from "./files.ts";
 
-Deno.test("writePrivateFile() writes everything despite short writes", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-private-" });
+/** Until disposed of, each write to a file stores at most `maxBytes`, as may happen on a nearly full disk. */
+function shortenWrites(maxBytes: number): Disposable {
   const { write } = Deno.FsFile.prototype;
-  // Simulate the short writes of a nearly full disk.
   Deno.FsFile.prototype.write = function (data): Promise<number> {
-    return write.call(this, data.subarray(0, 7));
+    return write.call(this, data.subarray(0, maxBytes));
   };
-  try {
-    const path = join(directory, "agent.json");
-    const text = '{"version":1,"pledge":7}';
-    await writePrivateFile(path, text);
-    assertEquals(await readTextFileIfExists(path), text);
-  } finally {
-    Deno.FsFile.prototype.write = write;
-    await Deno.remove(directory, { recursive: true });
-  }
-});
+  return { [Symbol.dispose]: () => Deno.FsFile.prototype.write = write };
+}
 
-Deno.test("the file helpers tolerate a missing path, but throw on other failures", async () => {
-  const root = await Deno.makeTempDir();
-  try {
-    await writePrivateFile(`${root}/b`, Uint8Array.of(66));
-    await Deno.symlink("nowhere", `${root}/a`);
+/** Runs a test in a temporary directory that holds "file", with the text "content", and "dangling-link". */
+function withSampleDirectory(run: (root: string) => Promise<void>): Promise<void> {
+  return withTempDirectory(async (root) => {
+    await writePrivateFile(`${root}/file`, new TextEncoder().encode("content"));
+    await Deno.symlink("nowhere", `${root}/dangling-link`);
+    await run(root);
+  });
+}
 
-    assertEquals(await listNames(root), ["a", "b"]);
-    assertEquals(await pathExists(`${root}/a`), true);
-    assertEquals(await readTextFileIfExists(`${root}/b`), "B");
-    for (const path of [`${root}/c`, `${root}/b/c`]) {
-      assertEquals(await pathExists(path), false);
-      assertEquals(await readTextFileIfExists(path), null);
-      await removeIfExists(path);
-    }
-    await assertRejects(() => readTextFileIfExists(root));
-    await assertRejects(() => listNames(`${root}/b`));
-  } finally {
-    await removeIfExists(root);
-  }
+Deno.test("writePrivateFile() writes everything despite short writes", () =>
+  withTempDirectory(async (root) => {
+    using _shortWrites = shortenWrites(7);
+    const text = "This text needs several writes";
 
-  assertEquals(await listNames(root), []);
-});
+    await writePrivateFile(`${root}/file`, text);
 
-Deno.test("writePrivateFile() runs overlapping writes of one file in the order of the calls", async () => {
-  const path = await Deno.makeTempFile();
-  try {
-    await Promise.all(["first".repeat(100_000), "second", "last"].map((text) => writePrivateFile(path, text)));
+    assertEquals(await Deno.readTextFile(`${root}/file`), text);
+  }));
+
+Deno.test("writePrivateFile() runs overlapping writes of one file in the order of the calls", () =>
+  withSampleDirectory(async (root) => {
+    const path = `${root}/file`;
+    const slowToWrite = "first".repeat(100_000);
+
+    await Promise.all([
+      writePrivateFile(path, slowToWrite),
+      writePrivateFile(path, "second"),
+      writePrivateFile(path, "last"),
+    ]);
+
     assertEquals(await Deno.readTextFile(path), "last");
-  } finally {
-    await Deno.remove(path);
-  }
-});
+  }));
+
+Deno.test("listNames() returns the sorted names in a directory", () =>
+  withSampleDirectory(async (root) => {
+    assertEquals(await listNames(root), ["dangling-link", "file"]);
+  }));
+
+Deno.test("listNames() returns no names for a missing directory", () =>
+  withSampleDirectory(async (root) => {
+    assertEquals(await listNames(`${root}/missing`), []);
+  }));
+
+Deno.test("listNames() rejects a file", () =>
+  withSampleDirectory(async (root) => {
+    await assertRejects(() => listNames(`${root}/file`));
+  }));
+
+Deno.test("pathExists() is true for a dangling link", () =>
+  withSampleDirectory(async (root) => {
+    assert(await pathExists(`${root}/dangling-link`));
+  }));
+
+Deno.test("pathExists() is false for a missing path", () =>
+  withSampleDirectory(async (root) => {
+    assert(!await pathExists(`${root}/missing`));
+    assert(!await pathExists(`${root}/file/below-a-file`));
+  }));
+
+Deno.test("readTextFileIfExists() reads a file", () =>
+  withSampleDirectory(async (root) => {
+    assertEquals(await readTextFileIfExists(`${root}/file`), "content");
+  }));
+
+Deno.test("readTextFileIfExists() returns null for a missing path", () =>
+  withSampleDirectory(async (root) => {
+    assertEquals(await readTextFileIfExists(`${root}/missing`), null);
+    assertEquals(await readTextFileIfExists(`${root}/file/below-a-file`), null);
+  }));
+
+Deno.test("readTextFileIfExists() rejects a directory", () =>
+  withSampleDirectory(async (root) => {
+    await assertRejects(() => readTextFileIfExists(root));
+  }));
+
+Deno.test("removeIfExists() removes a directory with its contents", () =>
+  withTempDirectory(async (root) => {
+    await Deno.mkdir(`${root}/directory`);
+    await Deno.writeTextFile(`${root}/directory/file`, "content");
+
+    await removeIfExists(`${root}/directory`);
+
+    assertEquals(await listNames(root), []);
+  }));
+
+Deno.test("removeIfExists() does not throw for a missing path", () =>
+  withSampleDirectory(async (root) => {
+    await removeIfExists(`${root}/missing`);
+    await removeIfExists(`${root}/file/below-a-file`);
+  }));

@@ -1,8 +1,12 @@
 import { assert } from "@std/assert";
 
-const BUFFER_BYTES = 18 << 20;
+/** Far above the size from which pgraft has buffers unmapped, yet small enough for glibc to keep one by default. */
+const BUFFER_BYTES = 18 * 1024 * 1024;
 
-/** Runs in its own process, because the memory of this one depends on other tests. */
+/**
+ * Allocates, touches and frees a buffer, and prints how much the resident memory has grown. It repeats this because by
+ * default glibc unmaps the first such buffer, and keeps the later ones.
+ */
 const PRINT_RETAINED_BYTES = `
   import { unmapLargeBuffersOnFree, withLibc } from "${import.meta.resolve("./libc.ts")}";
   unmapLargeBuffersOnFree();
@@ -17,8 +21,10 @@ const PRINT_RETAINED_BYTES = `
   });
 `;
 
-Deno.test("large buffers do not stay resident after they are freed", async () => {
+Deno.test("unmapLargeBuffersOnFree() keeps freed buffers from staying resident", async () => {
+  // It runs in its own process, because the memory of this one depends on other tests.
   const command = new Deno.Command(Deno.execPath(), { args: ["eval", PRINT_RETAINED_BYTES], stderr: "inherit" });
+
   const { stdout } = await command.output();
   const retainedBytes = JSON.parse(new TextDecoder().decode(stdout));
 

@@ -1,37 +1,75 @@
+// A node raises the priority of its main thread, which its child processes must not inherit. A lower nice value is a
+// higher priority, and 0 is normal. Raising it needs a privilege, so which tests run depends on the user.
+
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { getPriority } from "node:os";
 import { type CommandLine, inNewSession } from "./subprocess.ts";
 import { normalNice, resetPriority, setNice } from "./priority.ts";
 
-/** Runs the command, which must be `nice`, and returns the nice value that it prints. */
-function niceOf({ program, args }: CommandLine): number {
+const RAISED_NICE = -3;
+const MISSING_THREAD_ID = 0x3fffffff;
+
+/** Runs a command line that ends in `nice`, which prints its own nice value if it has no arguments. */
+function readChildNice({ program, args }: CommandLine): number {
   const { stdout } = new Deno.Command(program, { args: [...args] }).outputSync();
   return Number(new TextDecoder().decode(stdout));
 }
 
-const PLAIN: CommandLine = { program: "nice", args: [] };
+/** Tries to raise the priority of this thread, until the result is disposed of. */
+function raisePriority(): Disposable & { readonly error: string | null } {
+  return { error: setNice(RAISED_NICE), [Symbol.dispose]: resetPriority };
+}
 
-Deno.test("inNewSession() starts a child at normal priority, and the parent keeps its own", () => {
-  const error = setNice(-3);
+function mayRaisePriority(): boolean {
+  using attempt = raisePriority();
+  return attempt.error === null;
+}
 
-  if (error !== null) {
-    // Without the privilege to raise priority, setNice() returns the error and changes nothing.
-    assertMatch(error, /EACCES|EPERM|permi/i);
-    assertEquals(niceOf(inNewSession("nice", [])), Math.max(normalNice(), getPriority(0)));
-    return;
-  }
-  try {
-    assertEquals(niceOf(PLAIN), -3);
-    assertEquals(niceOf(inNewSession("nice", [])), 0);
-    assertThrows(() => inNewSession("/no/such/program", []), Deno.errors.NotFound);
-    assertEquals(getPriority(0), -3);
-  } finally {
-    resetPriority();
-  }
+const IF_PRIVILEGED = { ignore: !mayRaisePriority() };
+const IF_UNPRIVILEGED = { ignore: mayRaisePriority() };
 
-  assertEquals(getPriority(0), 0);
+Deno.test("setNice() raises the priority, which an ordinary child inherits", IF_PRIVILEGED, () => {
+  using _raised = raisePriority();
+
+  assertEquals(readChildNice({ program: "nice", args: [] }), RAISED_NICE);
+});
+
+Deno.test("setNice() returns the error if it may not raise the priority", IF_UNPRIVILEGED, () => {
+  const error = setNice(RAISED_NICE);
+
+  assertMatch(error ?? "", /EACCES|EPERM|permi/i);
 });
 
 Deno.test("setNice() returns the error for a thread that does not exist", () => {
-  assertMatch(setNice(5, 0x3fffffff) ?? "", /ESRCH|no such process/i);
+  const error = setNice(5, MISSING_THREAD_ID);
+
+  assertMatch(error ?? "", /ESRCH|no such process/i);
+});
+
+Deno.test("resetPriority() returns to normal priority", IF_PRIVILEGED, () => {
+  setNice(RAISED_NICE);
+
+  resetPriority();
+
+  assertEquals(getPriority(), 0);
+});
+
+Deno.test("inNewSession() returns only the child to normal priority", IF_PRIVILEGED, () => {
+  using _raised = raisePriority();
+
+  const childNice = readChildNice(inNewSession("nice", []));
+
+  assertEquals(childNice, 0);
+  assertEquals(getPriority(), RAISED_NICE);
+});
+
+Deno.test("inNewSession() starts the child of an ordinary parent at normalNice()", IF_UNPRIVILEGED, () => {
+  const childNice = readChildNice(inNewSession("nice", []));
+
+  // normalNice() is 0, or the lowest priority in a container. If the tests run lower, the child inherits that.
+  assertEquals(childNice, Math.max(normalNice(), getPriority()));
+});
+
+Deno.test("inNewSession() throws for a missing program", () => {
+  assertThrows(() => inNewSession("/no/such/program", []), Deno.errors.NotFound);
 });

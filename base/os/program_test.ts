@@ -1,26 +1,50 @@
-import { assertEquals } from "@std/assert";
+// How program.ts behaves in a compiled binary. It detects that when it is loaded, so each test needs a new process.
+
+import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { imitateRuntime } from "../../tests/kits/nodes/mod.ts";
+import { runTool } from "../../tests/kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../tests/kits/repository.ts";
-import { removeIfExists } from "./files.ts";
 
-Deno.test("a compiled binary re-executes itself, needs no source files, and runs scripts with external runtimes", async () => {
-  const root = await Deno.makeTempDir();
-  try {
-    await new Deno.Command("cp", { args: ["-r", join(REPOSITORY_ROOT, "base"), join(root, "base")] }).output();
+const BINARY_PATH = "/opt/pgraft";
 
-    // The script poses as a binary at /opt/pgraft, and deletes its copy of the sources after importing them.
-    const script = `${imitateRuntime({ standalone: true }, "/opt/pgraft")}
-const program = await import("${root}/base/os/program.ts");
-Deno.removeSync("${root}", { recursive: true });
-program.keepProgramReadable()();
-console.log(JSON.stringify([program.ownCommand(), program.backupWorkerCommand(), program.SCRIPT_RUNTIMES.map(([name]) => name)]));`;
-    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args: ["eval", "--no-config", script] })
-      .output();
-    const decoder = new TextDecoder();
+/**
+ * Evaluates an expression in a process that poses as a binary at `BINARY_PATH`. The module is in scope as `program`.
+ * A binary has no source files on disk, so the process imports a copy of them and then deletes it.
+ */
+function evaluateInBinary(expression: string): Promise<unknown> {
+  return withTempDirectory(async (root) => {
+    const sources = join(root, "sources");
+    await Deno.mkdir(sources);
+    await runTool(["cp", "-r", join(REPOSITORY_ROOT, "base"), sources]);
+    const script = `
+      ${imitateRuntime({ standalone: true }, BINARY_PATH)}
+      const program = await import("${sources}/base/os/program.ts");
+      Deno.removeSync("${sources}", { recursive: true });
+      console.log(JSON.stringify(${expression} ?? null));
+    `;
 
-    assertEquals(decoder.decode(stdout), '[["/opt/pgraft"],["/opt/pgraft"],["deno","npx"]]\n', decoder.decode(stderr));
-  } finally {
-    await removeIfExists(root);
-  }
+    const command = new Deno.Command(Deno.execPath(), { args: ["eval", "--no-config", script] });
+    const { success, stdout, stderr } = await command.output();
+    assert(success, new TextDecoder().decode(stderr));
+    return JSON.parse(new TextDecoder().decode(stdout));
+  });
+}
+
+Deno.test("ownCommand() of a binary is the binary itself", async () => {
+  assertEquals(await evaluateInBinary("program.ownCommand()"), [BINARY_PATH]);
+});
+
+Deno.test("backupWorkerCommand() of a binary is the binary itself", async () => {
+  assertEquals(await evaluateInBinary("program.backupWorkerCommand()"), [BINARY_PATH]);
+});
+
+Deno.test("SCRIPT_RUNTIMES of a binary are external programs", async () => {
+  assertEquals(await evaluateInBinary("program.SCRIPT_RUNTIMES.map(([name]) => name)"), ["deno", "npx"]);
+});
+
+Deno.test("keepProgramReadable() does not throw in a binary, which has no source files", async () => {
+  // It returns the function that pgraft calls after it has changed its user.
+  await evaluateInBinary("program.keepProgramReadable()()");
 });

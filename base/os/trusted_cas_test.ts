@@ -1,11 +1,14 @@
+// pgraft empties Deno's store of default CAs at startup, so that a client can trust only the CAs that it names.
+// `defaultCas()` returns what the store would have held. The store belongs to the process, so each test starts one.
+
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { makeAuthority } from "../../tests/kits/certificates/mod.ts";
 
-const UNPARSABLE = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+const UNPARSABLE_CERTIFICATE = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
 
-/** Connects to a server of its own. The store belongs to the process, so each case needs a new one. */
+/** Starts an HTTPS server, and prints whether the default CAs verify it. Fails if an unverified handshake does. */
 const SCRIPT = `
 import { once } from "node:events";
 import tls from "node:tls";
@@ -14,21 +17,26 @@ import { defaultCas, emptyDefaultCaStore, restoreNodeTlsDefaults } from "${impor
 emptyDefaultCaStore();
 const [cert, key] = Deno.args.map((path) => Deno.readTextFileSync(path));
 const { port } = Deno.serve({ hostname: "127.0.0.1", port: 0, cert, key, onListen() {} }, () => new Response()).addr;
+
 const client = Deno.createHttpClient({ caCerts: defaultCas() });
 const isTrusted = await fetch("https://127.0.0.1:" + port, { client }).then(() => true, () => false);
+
 restoreNodeTlsDefaults();
 await once(tls.connect({ host: "127.0.0.1", port, rejectUnauthorized: false }), "secureConnect");
 console.log(isTrusted ? "trusted" : "untrusted");
 Deno.exit();
 `;
 
-/** Returns whether the default CAs verify a server, or the error if not even an unverified handshake works. */
+/**
+ * Runs `SCRIPT`, and returns "trusted", "untrusted" or its error output. `envFor` returns the script's environment. It
+ * gets the path of a file that holds an unparsable certificate, followed by the server's CA.
+ */
 function connectWith(envFor: (caFile: string) => Record<string, string>): Promise<string> {
   return withTempDirectory(async (directory) => {
     const authority = await makeAuthority(directory);
     const { cert, key } = await authority.issue("server");
     const caFile = join(directory, "cas.pem");
-    await Deno.writeTextFile(caFile, UNPARSABLE + await Deno.readTextFile(authority.ca));
+    await Deno.writeTextFile(caFile, UNPARSABLE_CERTIFICATE + await Deno.readTextFile(authority.ca));
     const script = join(directory, "connect.js");
     await Deno.writeTextFile(script, SCRIPT);
 
@@ -41,22 +49,33 @@ function connectWith(envFor: (caFile: string) => Record<string, string>): Promis
   });
 }
 
-const SOURCES = {
-  "the system's store": (file: string) => ({ DENO_TLS_CA_STORE: "system", SSL_CERT_FILE: file }),
-  DENO_CERT: (file: string) => ({ DENO_CERT: file }),
-  NODE_EXTRA_CA_CERTS: (file: string) => ({ NODE_EXTRA_CA_CERTS: file }),
-};
+Deno.test("defaultCas() skips only the unparsable certificate in the system's store", async () => {
+  const result = await connectWith((caFile) => ({ DENO_TLS_CA_STORE: "system", SSL_CERT_FILE: caFile }));
 
-for (const [source, envFor] of Object.entries(SOURCES)) {
-  Deno.test(`an unparsable certificate in ${source} does not affect the other CAs`, async () => {
-    assertEquals(await connectWith(envFor), "trusted");
-  });
-}
-
-Deno.test("a DENO_CERT file that is missing adds no CA, and does not fail a client", async () => {
-  assertEquals(await connectWith((file) => ({ DENO_CERT: `${file}.missing` })), "untrusted");
+  assertEquals(result, "trusted");
 });
 
-Deno.test("an unverified handshake works with --use-openssl-ca in NODE_OPTIONS", async () => {
-  assertEquals(await connectWith(() => ({ NODE_OPTIONS: "--use-openssl-ca" })), "untrusted");
+Deno.test("defaultCas() skips only the unparsable certificate in DENO_CERT", async () => {
+  const result = await connectWith((caFile) => ({ DENO_CERT: caFile }));
+
+  assertEquals(result, "trusted");
+});
+
+Deno.test("defaultCas() skips only the unparsable certificate in NODE_EXTRA_CA_CERTS", async () => {
+  const result = await connectWith((caFile) => ({ NODE_EXTRA_CA_CERTS: caFile }));
+
+  assertEquals(result, "trusted");
+});
+
+Deno.test("defaultCas() ignores a DENO_CERT file that is missing", async () => {
+  const result = await connectWith((caFile) => ({ DENO_CERT: `${caFile}.missing` }));
+
+  assertEquals(result, "untrusted");
+});
+
+Deno.test("restoreNodeTlsDefaults() lets an unverified handshake work with --use-openssl-ca", async () => {
+  // This option leaves node:tls without default CAs, and without any CA Deno fails even an unverified handshake.
+  const result = await connectWith(() => ({ NODE_OPTIONS: "--use-openssl-ca" }));
+
+  assertEquals(result, "untrusted");
 });
