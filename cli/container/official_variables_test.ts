@@ -1,32 +1,65 @@
+// pgraft's image accepts the variables and arguments of the official PostgreSQL image, and translates them to settings.
+
 import { assertEquals, assertThrows } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { containerHbaSettings, newDatabaseSettings, serverArgumentSettings } from "./official_variables.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("newDatabaseSettings() parses each spelling of initdb's arguments", () => {
-  const cases = [
-    ["", "en_US.utf8", ""],
-    ["-k -E UTF8 --auth-host=md5 --no-locale", "C", ""],
-    [`--encoding='UTF-8' --locale "C.UTF-8" --wal-segsize 32`, "C.UTF-8", "--wal-segsize=32"],
-    ["-ELATIN1", "en_US.utf8", "--encoding=LATIN1"],
-  ] as const;
-  for (const [text, locale, options] of cases) {
-    const settings = newDatabaseSettings({ POSTGRES_PASSWORD: "x", POSTGRES_INITDB_ARGS: text });
-    assertEquals(Object.values(settings), [locale, options, ""]);
-  }
+const DEFAULT_SETTINGS = {
+  "postgresql.initdb_locale": "en_US.utf8",
+  "postgresql.initdb_options": "",
+  "postgresql.first_database": "",
+};
+
+function settingsForInitdbArgs(args: string): Record<string, string> {
+  return newDatabaseSettings({ POSTGRES_PASSWORD: "x", POSTGRES_INITDB_ARGS: args });
+}
+
+Deno.test("newDatabaseSettings() uses the official image's defaults without initdb arguments", () => {
+  assertEquals(settingsForInitdbArgs(""), DEFAULT_SETTINGS);
 });
 
-Deno.test("serverArgumentSettings() accepts server parameters and rejects other options", async (t) => {
+Deno.test("newDatabaseSettings() drops the initdb arguments that pgraft sets itself", () => {
+  assertEquals(settingsForInitdbArgs("-k -E UTF8 --auth-host=md5"), DEFAULT_SETTINGS);
+});
+
+Deno.test("newDatabaseSettings() takes --no-locale for the C locale", () => {
+  assertEquals(settingsForInitdbArgs("--no-locale"), { ...DEFAULT_SETTINGS, "postgresql.initdb_locale": "C" });
+});
+
+Deno.test("newDatabaseSettings() parses values that are quoted or follow a space", () => {
+  assertEquals(settingsForInitdbArgs(`--encoding='UTF-8' --locale "C.UTF-8" --wal-segsize 32`), {
+    ...DEFAULT_SETTINGS,
+    "postgresql.initdb_locale": "C.UTF-8",
+    "postgresql.initdb_options": "--wal-segsize=32",
+  });
+});
+
+Deno.test("newDatabaseSettings() expands a short option with an attached value", () => {
+  assertEquals(settingsForInitdbArgs("-ELATIN1"), {
+    ...DEFAULT_SETTINGS,
+    "postgresql.initdb_options": "--encoding=LATIN1",
+  });
+});
+
+Deno.test("serverArgumentSettings() accepts each spelling of a server parameter", () => {
   assertEquals(serverArgumentSettings(["-c", "cron.a=b=c", "--work-mem=1MB", "-cjit=off"]), {
     "postgresql.parameters.cron.a": "b=c",
     "postgresql.parameters.work_mem": "1MB",
     "postgresql.parameters.jit": "off",
   });
-  await assertWording(t, assertThrows(() => serverArgumentSettings(["-N", "5"]), Error).message);
 });
 
-Deno.test("containerHbaSettings() keeps an adopted database's pg_hba.conf rules, and adds none", () => {
-  const file = "# mine\n\nhost app app \\\n10.1.0.0/16 md5\n";
-  assertEquals(Object.values(containerHbaSettings({}, file)), ["host app app 10.1.0.0/16 md5"]);
+Deno.test("serverArgumentSettings() rejects other options of postgres", async (t) => {
+  const error = assertThrows(() => serverArgumentSettings(["-N", "5"]), Error);
+
+  await assertWording(t, error.message);
+});
+
+Deno.test("containerHbaSettings() uses only the rules in an existing database's pg_hba.conf", () => {
+  const env = {};
+  const hbaFile = "# A comment\n\nhost app app \\\n10.1.0.0/16 md5\n";
+
+  assertEquals(containerHbaSettings(env, hbaFile), { "postgresql.hba.image_1": "host app app 10.1.0.0/16 md5" });
 });
