@@ -1,8 +1,16 @@
-import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+// ctl's HTTP client, against fake nodes. `node.seen` lists the requests that a fake has received. `fakeProblem()` is an
+// error response of the API, with the text "Detail of CODE" and the request ID "c0ffee".
+//
+// A request has an "unknown outcome" if it may or may not have been applied. Each write carries an idempotency key.
+// That makes a put safe to repeat, but not a membership change.
+
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { type Clock, systemClock } from "../../base/mod.ts";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import {
   clockOfRequests,
+  type FakeNode,
   fakeProblem,
   type FakeResponder,
   maskVolatile,
@@ -11,151 +19,71 @@ import {
 } from "../../tests/kits/cli/cli_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
-import { requestTo } from "./request.ts";
-
-// ctl's HTTP client, against fake nodes. `node.seen` lists the requests that a fake received.
-// Exit codes: 1 is a failure, 3 no quorum, 4 a timeout or an unknown outcome, 130 Ctrl-C.
-
-const RETRYING = /retrying/;
-const noAnswerWithinMessage = (timeout: string): string => `No node responded within ${timeout}`;
-const tryLeaderMessage = (id: number, api: string): string => `Node ${id} is the Raft leader; try --api ${api}`;
-const reportedByMessage = (api: string, requestId: string): string => `Reported by ${api}, request ${requestId}`;
+import { EXIT } from "../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const GET = ["kv", "get", "k"];
-const PUT = ["kv", "put", "k", "v"];
-const ADD = ["node", "add", "4", "h:1"];
+const READ = ["kv", "get", "key"];
+const PUT = ["kv", "put", "key", "value"];
+const MEMBERSHIP_CHANGE = ["node", "add", "4", "host:7400"];
 
-/** Responds with `refusal` to the first `times` requests, and with `answer` afterwards. */
-function failingFirst(times: number, refusal: () => Response, answer: unknown = { value: "v" }): FakeResponder {
-  return (_seen, count) => count <= times ? refusal() : Response.json(answer);
+const TIMEOUT_MS = 60_000;
+const WITH_TIMEOUT = ["--timeout", `${TIMEOUT_MS}ms`];
+
+const success = (): Response => Response.json({ value: "value" });
+const noLeader = (): Response => fakeProblem(503, "not_leader");
+const noQuorum = (): Response => fakeProblem(503, "no_quorum");
+const stopping = (): Response => fakeProblem(503, "stopping");
+const unknownOutcome = (): Response => fakeProblem(504, "outcome_unknown");
+
+/** Responds with each of these in turn, and then repeats the last. */
+function inTurn(...responses: (() => Response)[]): FakeResponder {
+  return (_request, requestNumber) => {
+    const respond = responses[requestNumber - 1] ?? responses.at(-1);
+    assert(respond);
+    return respond();
+  };
 }
 
-const RETRIED: Array<[string, string[], () => Response]> = [
-  ["a read without a leader", GET, () => fakeProblem(503, "not_leader")],
-  ["a read without a quorum", GET, () => fakeProblem(503, "no_quorum")],
-  ["a read of unknown outcome", GET, () => fakeProblem(504, "outcome_unknown")],
-  ["a read of a busy node", GET, () => fakeProblem(429, "busy")],
-  ["a read that a proxy rejected", GET, () => new Response("bad gateway", { status: 502 })],
-  ["a change without a leader", PUT, () => fakeProblem(503, "not_leader")],
-  ["a change of unknown outcome", PUT, () => fakeProblem(504, "outcome_unknown")],
-  ["a change while the node stops", PUT, () => fakeProblem(503, "stopping")],
-  ["a membership change without a leader", ADD, () => fakeProblem(503, "not_leader")],
-];
-
-for (const [name, args, refusal] of RETRIED) {
-  Deno.test(`ctl retries ${name}, with the same idempotency key`, async () => {
-    await using node = startFakeNode(failingFirst(2, refusal));
-    const { code } = await runMain(["ctl", "--api", node.api, ...args]);
-    const keys = node.seen.map(({ headers }) => headers.get("idempotency-key"));
-
-    assertEquals([code, node.seen.length], [0, 3]);
-    assertEquals(new Set(keys).size, 1);
-    assertEquals(keys[0] === null, args === GET);
-  });
+/** Returns the value that a header had in each request to the node. */
+function headerValues(node: FakeNode, name: string): (string | null)[] {
+  return node.seen.map(({ headers }) => headers.get(name));
 }
 
-Deno.test("ctl sends a timeout with each write, and the full timeout with one that it cannot retry", async () => {
-  await using node = startFakeNode(() => Response.json({}));
-  const api = `${node.api},127.0.0.1:${freePort()}`;
-  const args = ["ctl", "--api", api, "-t", "60"];
-  for (const command of [GET, PUT, ADD]) await runMain([...args, ...command]);
-
-  const timeouts = node.seen.map(({ headers }) => headers.get("x-pgraft-timeout-ms"));
-  assertEquals(timeouts.map((timeout) => timeout !== null), [false, true, true]);
-  // A put can be repeated elsewhere, so half of the time is kept for that.
-  assertEquals(timeouts.map((timeout) => Number(timeout) > 30_000), [false, false, true]);
-});
-
-const NOT_RETRIED: Array<[name: string, args: string[], refusal: () => Response, code: number]> = [
-  ["a missing key", GET, () => fakeProblem(404, "not_found"), 1],
-  ["a missing token", GET, () => fakeProblem(401, "unauthorized"), 1],
-  [
-    "a compare-and-set that did not match",
-    PUT,
-    () => fakeProblem(412, "precondition_failed", { current: { value: "x" } }),
-    1,
-  ],
-  ["a membership change of unknown outcome", ADD, () => fakeProblem(504, "outcome_unknown"), 4],
-  ["a membership change while the node stops", ADD, () => fakeProblem(503, "stopping"), 1],
-  ["a response that is not from the API", GET, () => new Response("<html>", { status: 404 }), 1],
-];
-
-for (const [name, args, refusal, code] of NOT_RETRIED) {
-  Deno.test(`ctl does not retry ${name}, and exits ${code}`, async (t) => {
-    await using node = startFakeNode(() => refusal());
-    const result = await runMain(["ctl", "--api", node.api, ...args]);
-
-    assertEquals([result.code, result.out, node.seen.length], [code, "", 1]);
-    await assertWording(t, maskVolatile(result.err));
-  });
+/** Returns an address that refuses connections. */
+function closedAddress(): string {
+  return `127.0.0.1:${freePort()}`;
 }
 
-const REJECTED_RETRIES: Array<[args: string[], status: number, refusal: string, exitCode: number]> = [
-  [PUT, 401, "unauthorized", 4],
-  [PUT, 403, "forbidden", 4],
-  [PUT, 409, "conflict", 4],
-  [PUT, 413, "too_large", 4],
-  [PUT, 412, "precondition_failed", 1],
-  [GET, 401, "unauthorized", 1],
-];
-
-for (const [args, status, refusal, exitCode] of REJECTED_RETRIES) {
-  Deno.test(`ctl exits ${exitCode} when a ${args[1]} of unknown outcome is refused with ${status} on retry`, async () => {
-    await using node = startFakeNode((_seen, count) =>
-      count === 1 ? fakeProblem(504, "outcome_unknown") : fakeProblem(status, refusal)
-    );
-    const { code, err } = await runMain(["ctl", "--api", node.api, ...args]);
-    const id = node.seen[0]?.headers.get("idempotency-key");
-
-    assertEquals([code, node.seen.length], [exitCode, 2]);
-    assertStringIncludes(err, `Detail of ${refusal}`);
-    assertEquals(/not known/.test(err), exitCode === 4);
-    assertEquals(err.includes(`pgraft ctl raft change ${id}`), exitCode === 4);
-  });
+/** Starts a server that accepts connections and never responds. */
+function startUnresponsiveServer(): Disposable & { readonly api: string } {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
+  return { api: `127.0.0.1:${listener.addr.port}`, [Symbol.dispose]: () => listener.close() };
 }
 
-const TIMED_OUT: Array<[name: string, args: string[], refusal: () => Response, code: number]> = [
-  ["no leader", GET, () => fakeProblem(503, "not_leader"), 3],
-  ["no quorum for a change", PUT, () => fakeProblem(503, "no_quorum"), 3],
-  ["an unknown outcome of a change", PUT, () => fakeProblem(504, "outcome_unknown"), 4],
-  ["an unknown outcome of a read", GET, () => fakeProblem(504, "outcome_unknown"), 4],
-];
-
-for (const [name, args, refusal, code] of TIMED_OUT) {
-  Deno.test(`ctl gives up at --timeout with ${name}, and exits ${code}`, async () => {
-    await using node = startFakeNode(() => refusal());
-    // Each request advances the clock by 30 s, so two use up the timeout.
-    const clock = clockOfRequests(() => node.seen.length, 30_000);
-    const result = await runMain(["ctl", "--api", node.api, "-t", "60", ...args], { clock });
-
-    assertEquals([result.code, node.seen.length], [code, 2]);
-  });
-}
-
-Deno.test("ctl reports the leader, node and request ID of the last error when a retry times out", async () => {
-  const leader = { id: 2, api: "10.0.0.2:8008" };
-  await using node = startFakeNode((_seen, count) =>
-    count === 1 ? fakeProblem(503, "not_leader", { leader }) : new Response(new ReadableStream())
-  );
-  const clock = clockOfRequests(() => node.seen.length, 59_900);
-  const { err } = await runMain(["ctl", "--api", node.api, "-t60", ...GET], { clock });
-
-  assertStringIncludes(err, tryLeaderMessage(leader.id, leader.api));
-  assertStringIncludes(err, reportedByMessage(node.api, "c0ffee"));
-});
-
-Deno.test("ctl prints its retry notice once, and not at all with --quiet", async () => {
-  for (const [flags, times] of [[[], 1], [["-q"], 0]] as const) {
-    await using node = startFakeNode(failingFirst(3, () => fakeProblem(503, "no_quorum")));
-    const { err } = await runMain(["ctl", "--api", node.api, ...flags, ...GET]);
-
-    assertEquals(err.split(RETRYING).length - 1, times);
+/** Starts a server that reads each request, and then closes the connection without a response. */
+function startDroppingServer(): AsyncDisposable & { readonly api: string; countRequests(): number } {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
+  let requests = 0;
+  async function serve(): Promise<void> {
+    for await (const connection of listener) {
+      await connection.read(new Uint8Array(4096));
+      requests += 1;
+      connection.close();
+    }
   }
-});
+  const serving = serve();
+  return {
+    api: `127.0.0.1:${listener.addr.port}`,
+    countRequests: () => requests,
+    async [Symbol.asyncDispose](): Promise<void> {
+      listener.close();
+      await serving;
+    },
+  };
+}
 
-/** A clock on which only the first attempt times out, and does so immediately. */
+/** A clock whose first wait ends at once, so that the first attempt times out. Later waits take real time. */
 function clockWithOneTimeout(): Clock {
   let nowMs = 0;
   return {
@@ -168,184 +96,351 @@ function clockWithOneTimeout(): Clock {
   };
 }
 
-/** Runs a test against a port that accepts connections and never responds. */
-async function withUnresponsiveServer<T>(run: (api: string) => Promise<T>): Promise<T> {
-  const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
-  try {
-    return await run(`127.0.0.1:${listener.addr.port}`);
-  } finally {
-    listener.close();
-  }
+// Retries
+
+const RETRIED_READS = [
+  { name: "there is no leader", error: noLeader },
+  { name: "there is no quorum", error: noQuorum },
+  { name: "its outcome is unknown", error: unknownOutcome },
+  { name: "the node is busy", error: () => fakeProblem(429, "busy") },
+  { name: "a proxy rejects it", error: () => new Response("bad gateway", { status: 502 }) },
+];
+
+for (const { name, error } of RETRIED_READS) {
+  Deno.test(`ctl retries a read, without an idempotency key, when ${name}`, async () => {
+    await using node = startFakeNode(inTurn(error, error, success));
+
+    const { code } = await runMain(["ctl", "--api", node.api, ...READ]);
+
+    assertEquals(code, EXIT.ok);
+    assertEquals(headerValues(node, "idempotency-key"), [null, null, null]);
+  });
 }
 
-Deno.test("ctl exits 4 when a read times out", async () => {
-  await withUnresponsiveServer(async (api) => {
-    const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...GET], { clock: clockWithOneTimeout() });
+const RETRIED_WRITES = [
+  { name: "a put when there is no leader", command: PUT, error: noLeader },
+  { name: "a put whose outcome is unknown", command: PUT, error: unknownOutcome },
+  { name: "a put while the node stops", command: PUT, error: stopping },
+  { name: "a membership change when there is no leader", command: MEMBERSHIP_CHANGE, error: noLeader },
+];
 
-    assertEquals(code, 4);
-    assertStringIncludes(err, noAnswerWithinMessage("200ms"));
-    assertStringIncludes(err, api);
+for (const { name, command, error } of RETRIED_WRITES) {
+  Deno.test(`ctl retries ${name}, with the same idempotency key`, async () => {
+    await using node = startFakeNode(inTurn(error, error, success));
+
+    const { code } = await runMain(["ctl", "--api", node.api, ...command]);
+
+    assertEquals(code, EXIT.ok);
+    const [firstKey, ...laterKeys] = headerValues(node, "idempotency-key");
+    assert(firstKey);
+    assertEquals(laterKeys, [firstKey, firstKey]);
   });
-});
-
-Deno.test("ctl exits 4 when a write times out, and explains that the outcome is unknown", async () => {
-  await withUnresponsiveServer(async (api) => {
-    const { code, err } = await runMain(["ctl", "--api", api, "-t0.2", ...ADD], { clock: clockWithOneTimeout() });
-
-    assertEquals(code, 4);
-    assertMatch(err, COMMAND_LINE.outcomeUnknown);
-    assertStringIncludes(err, "pgraft ctl raft change ");
-  });
-});
-
-/** Runs a test against a port that drops each connection after its request. Returns the number of requests. */
-async function withDroppingServer<T>(run: (api: string, countRequests: () => number) => Promise<T>): Promise<number> {
-  const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
-  let count = 0;
-  const breaking = (async () => {
-    for await (const connection of listener) {
-      await connection.read(new Uint8Array(4096));
-      count += 1;
-      connection.close();
-    }
-  })();
-  try {
-    await run(`127.0.0.1:${listener.addr.port}`, () => count);
-  } finally {
-    listener.close();
-    await breaking;
-  }
-  return count;
 }
 
-Deno.test("ctl does not resend a membership change when the connection breaks, and exits 4", async () => {
-  const count = await withDroppingServer(async (api) => {
-    const { code, err } = await runMain(["ctl", "--api", api, ...ADD]);
+const NOT_RETRIED = [
+  { name: "a missing key", command: READ, error: () => fakeProblem(404, "not_found"), exitCode: EXIT.failure },
+  { name: "a missing token", command: READ, error: () => fakeProblem(401, "unauthorized"), exitCode: EXIT.failure },
+  {
+    name: "a compare-and-set that did not match",
+    command: PUT,
+    error: () => fakeProblem(412, "precondition_failed", { current: { value: "x" } }),
+    exitCode: EXIT.failure,
+  },
+  {
+    name: "a membership change of unknown outcome",
+    command: MEMBERSHIP_CHANGE,
+    error: unknownOutcome,
+    exitCode: EXIT.unknown,
+  },
+  {
+    name: "a membership change while the node stops",
+    command: MEMBERSHIP_CHANGE,
+    error: stopping,
+    exitCode: EXIT.failure,
+  },
+  {
+    name: "a response that is not from the API",
+    command: READ,
+    error: () => new Response("<html>", { status: 404 }),
+    exitCode: EXIT.failure,
+  },
+];
 
-    assertEquals(code, 4);
-    assertMatch(err, COMMAND_LINE.outcomeUnknown);
+for (const { name, command, error, exitCode } of NOT_RETRIED) {
+  Deno.test(`ctl reports ${name} without a retry`, async (t) => {
+    await using node = startFakeNode(error);
+
+    const { code, out, err } = await runMain(["ctl", "--api", node.api, ...command]);
+
+    assertEquals(node.seen.length, 1);
+    assertEquals(code, exitCode);
+    assertEquals(out, "");
+    await assertWording(t, maskVolatile(err));
   });
+}
 
-  assertEquals(count, 1);
+// These refusals of a retry do not tell whether the first attempt was applied.
+const INCONCLUSIVE_REFUSALS = { unauthorized: 401, forbidden: 403, conflict: 409, too_large: 413 };
+
+for (const [refusal, status] of Object.entries(INCONCLUSIVE_REFUSALS)) {
+  Deno.test(`the outcome of a put stays unknown if its retry is refused as ${refusal}`, async () => {
+    await using node = startFakeNode(inTurn(unknownOutcome, () => fakeProblem(status, refusal)));
+
+    const { code, err } = await runMain(["ctl", "--api", node.api, ...PUT]);
+
+    assertEquals(node.seen.length, 2);
+    assertEquals(code, EXIT.unknown);
+    assertStringIncludes(err, `Detail of ${refusal}`);
+    assertStringIncludes(err, "not known");
+    const [key] = headerValues(node, "idempotency-key");
+    assertStringIncludes(err, `pgraft ctl raft change ${key}`);
+  });
+}
+
+const CONCLUSIVE_REFUSALS = [
+  // The node checks the idempotency key before the precondition, so the first attempt was not applied.
+  { name: "a put whose retry fails its precondition", command: PUT, status: 412, refusal: "precondition_failed" },
+  { name: "a read whose retry is refused", command: READ, status: 401, refusal: "unauthorized" },
+];
+
+for (const { name, command, status, refusal } of CONCLUSIVE_REFUSALS) {
+  Deno.test(`${name} has failed, despite an unknown outcome before`, async () => {
+    await using node = startFakeNode(inTurn(unknownOutcome, () => fakeProblem(status, refusal)));
+
+    const { code, err } = await runMain(["ctl", "--api", node.api, ...command]);
+
+    assertEquals(node.seen.length, 2);
+    assertEquals(code, EXIT.failure);
+    assertStringIncludes(err, `Detail of ${refusal}`);
+    assert(!err.includes("not known"), err);
+    assert(!err.includes("pgraft ctl raft change"), err);
+  });
+}
+
+Deno.test("ctl prints its retry notice only once", async () => {
+  await using node = startFakeNode(inTurn(noQuorum, noQuorum, noQuorum, success));
+
+  const { err } = await runMain(["ctl", "--api", node.api, ...READ]);
+
+  assertEquals(err.match(/retrying/g)?.length, 1);
+});
+
+Deno.test("ctl prints no retry notice with -q", async () => {
+  await using node = startFakeNode(inTurn(noQuorum, noQuorum, noQuorum, success));
+
+  const { err } = await runMain(["ctl", "--api", node.api, "-q", ...READ]);
+
+  assertEquals(err, "");
+});
+
+Deno.test("ctl does not resend a membership change when the connection breaks", async () => {
+  await using server = startDroppingServer();
+
+  const { code, err } = await runMain(["ctl", "--api", server.api, ...MEMBERSHIP_CHANGE]);
+
+  assertEquals(server.countRequests(), 1);
+  assertEquals(code, EXIT.unknown);
+  assertMatch(err, COMMAND_LINE.outcomeUnknown);
 });
 
 Deno.test("ctl resends a put when the connection breaks", async () => {
-  const count = await withDroppingServer(async (api, countRequests) => {
-    const clock = clockOfRequests(countRequests, 30_000);
-    const { code } = await runMain(["ctl", "--api", api, "-t60", ...PUT], { clock });
+  await using server = startDroppingServer();
+  const clock = clockOfRequests(server.countRequests, TIMEOUT_MS / 2); // Two requests use up the timeout.
 
-    assertEquals(code, 4);
+  const { code } = await runMain(["ctl", "--api", server.api, ...WITH_TIMEOUT, ...PUT], { clock });
+
+  assertEquals(server.countRequests(), 2);
+  assertEquals(code, EXIT.unknown);
+});
+
+// Timeouts
+
+/** Runs a command with two addresses. Returns the timeout that it sends to the first, or null for none. */
+async function timeoutSentWith(command: string[]): Promise<number | null> {
+  await using node = startFakeNode(() => Response.json({}));
+  await runMain(["ctl", "--api", `${node.api},${closedAddress()}`, ...WITH_TIMEOUT, ...command]);
+  assertEquals(node.seen.length, 1);
+  const [header] = headerValues(node, "x-pgraft-timeout-ms");
+  return header === null ? null : Number(header);
+}
+
+Deno.test("ctl sends no timeout with a read", async () => {
+  assertEquals(await timeoutSentWith(READ), null);
+});
+
+Deno.test("ctl keeps half of the timeout of a put for the second address", async () => {
+  const timeoutMs = await timeoutSentWith(PUT);
+
+  assert(timeoutMs !== null);
+  assert(timeoutMs <= TIMEOUT_MS / 2, `${timeoutMs} ms`);
+});
+
+Deno.test("ctl does not split the timeout of a membership change, which it cannot repeat elsewhere", async () => {
+  const timeoutMs = await timeoutSentWith(MEMBERSHIP_CHANGE);
+
+  assert(timeoutMs !== null);
+  assert(timeoutMs > TIMEOUT_MS / 2, `${timeoutMs} ms`);
+});
+
+const RETRIED_UNTIL_TIMEOUT = [
+  { name: "a read without a leader", command: READ, error: noLeader, exitCode: EXIT.noLeader },
+  { name: "a put without a quorum", command: PUT, error: noQuorum, exitCode: EXIT.noLeader },
+  { name: "a put of unknown outcome", command: PUT, error: unknownOutcome, exitCode: EXIT.unknown },
+  { name: "a read of unknown outcome", command: READ, error: unknownOutcome, exitCode: EXIT.unknown },
+];
+
+for (const { name, command, error, exitCode } of RETRIED_UNTIL_TIMEOUT) {
+  Deno.test(`ctl stops retrying ${name} at --timeout`, async () => {
+    await using node = startFakeNode(error);
+    const clock = clockOfRequests(() => node.seen.length, TIMEOUT_MS / 2); // Two requests use up the timeout.
+
+    const { code } = await runMain(["ctl", "--api", node.api, ...WITH_TIMEOUT, ...command], { clock });
+
+    assertEquals(node.seen.length, 2);
+    assertEquals(code, exitCode);
+  });
+}
+
+Deno.test("ctl reports the details of the last error when its retry times out", async () => {
+  const otherLeader = (): Response => fakeProblem(503, "not_leader", { leader: { id: 2, api: "10.0.0.2:8008" } });
+  const endlessResponse = (): Response => new Response(new ReadableStream());
+  await using node = startFakeNode(inTurn(otherLeader, endlessResponse));
+  const clock = clockOfRequests(() => node.seen.length, TIMEOUT_MS - 100); // The retry is left with 100 ms.
+
+  const { err } = await runMain(["ctl", "--api", node.api, ...WITH_TIMEOUT, ...READ], { clock });
+
+  assertStringIncludes(err, "Node 2 is the Raft leader; try --api 10.0.0.2:8008");
+  assertStringIncludes(err, `Reported by ${node.api}, request c0ffee`);
+});
+
+Deno.test("ctl names the address and the timeout when a read times out", async () => {
+  using server = startUnresponsiveServer();
+  const clock = clockWithOneTimeout();
+
+  const { code, err } = await runMain(["ctl", "--api", server.api, "-t0.2", ...READ], { clock });
+
+  assertEquals(code, EXIT.unknown);
+  assertStringIncludes(err, "No node responded within 200ms");
+  assertStringIncludes(err, server.api);
+});
+
+Deno.test("ctl explains how to look up the outcome when a write times out", async () => {
+  using server = startUnresponsiveServer();
+  const clock = clockWithOneTimeout();
+
+  const { code, err } = await runMain(["ctl", "--api", server.api, "-t0.2", ...MEMBERSHIP_CHANGE], { clock });
+
+  assertEquals(code, EXIT.unknown);
+  assertMatch(err, COMMAND_LINE.outcomeUnknown);
+  assertStringIncludes(err, "pgraft ctl raft change ");
+});
+
+Deno.test("Ctrl-C interrupts a request", async (t) => {
+  using server = startUnresponsiveServer();
+
+  const { code, err } = await runMain(["ctl", "--api", server.api, "raft", "log", "tail"], {
+    onListen: (pressCtrlC) => queueMicrotask(pressCtrlC),
   });
 
-  assertEquals(count, 2);
+  assertEquals(code, EXIT.interrupted);
+  await assertWording(t, err);
+});
+
+// Addresses
+
+Deno.test("ctl reads the address from PGRAFT_API", async () => {
+  await using node = startFakeNode(success);
+
+  const { code } = await runMain(["ctl", ...READ], { env: { PGRAFT_API: node.api } });
+
+  assertEquals(code, EXIT.ok);
+  assertEquals(node.seen.length, 1);
 });
 
 Deno.test("ctl tries the next address when the first refuses the connection", async () => {
-  await using node = startFakeNode(() => Response.json({ value: "v" }));
-  const api = `127.0.0.1:${freePort()},${node.api}`;
-  const { code } = await runMain(["ctl", "--api", api, ...GET]);
+  await using node = startFakeNode(success);
 
-  assertEquals([code, node.seen.length], [0, 1]);
-});
+  const { code } = await runMain(["ctl", "--api", `${closedAddress()},${node.api}`, ...READ]);
 
-Deno.test("ctl sends later requests to the node that responded", async () => {
-  await using first = startFakeNode(() => fakeProblem(503, "no_quorum"));
-  await using second = startFakeNode(({ path }) =>
-    Response.json(path === "/v1/cluster" ? { leader_id: 1, has_quorum: true } : {})
-  );
-  const api = `${first.api},${second.api}`;
-  const { code } = await runMain(["ctl", "--api", api, "status"]);
-
-  assertEquals([code, first.seen.length, second.seen.length], [0, 1, 2]);
+  assertEquals(code, EXIT.ok);
+  assertEquals(node.seen.length, 1);
 });
 
 Deno.test("ctl tries the next address when the first does not respond", async () => {
-  await withUnresponsiveServer(async (unresponsive) => {
-    await using node = startFakeNode(() => Response.json({ value: "v" }));
-    const args = ["ctl", "--api", unresponsive, "--api", node.api, "-t", "60", ...GET];
-    const { code, out } = await runMain(args, { clock: clockWithOneTimeout() });
+  using unresponsive = startUnresponsiveServer();
+  await using node = startFakeNode(success);
+  const args = ["ctl", "--api", unresponsive.api, "--api", node.api, ...WITH_TIMEOUT, ...READ];
 
-    assertEquals([code, out], [0, "v"]);
-  });
+  const { code, out } = await runMain(args, { clock: clockWithOneTimeout() });
+
+  assertEquals(code, EXIT.ok);
+  assertEquals(out, "value");
 });
 
-Deno.test("ctl reads the address from PGRAFT_API", async () => {
-  await using node = startFakeNode(() => Response.json({ value: "v" }));
-  const { code } = await runMain(["ctl", ...GET], { env: { PGRAFT_API: node.api } });
+Deno.test("ctl sends later requests to the node that responded", async () => {
+  await using failing = startFakeNode(noQuorum);
+  await using healthy = startFakeNode(({ path }) =>
+    Response.json(path === "/v1/cluster" ? { leader_id: 1, has_quorum: true } : {})
+  );
 
-  assertEquals([code, node.seen.length], [0, 1]);
-});
+  // This command sends two requests.
+  const { code } = await runMain(["ctl", "--api", `${failing.api},${healthy.api}`, "status"]);
 
-Deno.test("ctl sends the token from --token-file, and rejects a file that others can read", async () => {
-  await using node = startFakeNode(() => Response.json({ value: "v" }));
-  const path = await Deno.makeTempFile();
-  try {
-    await Deno.writeTextFile(path, "token-of-sixteen-or-more\n");
-    await Deno.chmod(path, 0o600);
-    const args = ["ctl", "--api", node.api, "--token-file", path, ...GET];
-    assertEquals((await runMain(args)).code, 0);
-    const { headers } = node.seen[0] ?? {};
-    assertEquals(headers?.get("authorization"), "Bearer token-of-sixteen-or-more");
-
-    await Deno.chmod(path, 0o644);
-    const refused = await runMain(args);
-    assertEquals([refused.code, node.seen.length], [1, 1]);
-    assertStringIncludes(refused.err, "chmod 600");
-    assertEquals(refused.err.includes("sixteen"), false);
-  } finally {
-    await Deno.remove(path);
-  }
-});
-
-Deno.test("ctl sends no Authorization header without a token", async () => {
-  await using node = startFakeNode(() => Response.json({ value: "v" }));
-  await runMain(["ctl", "--api", node.api, ...GET]);
-
-  assertEquals(node.seen[0]?.headers.has("authorization"), false);
+  assertEquals(code, EXIT.ok);
+  assertEquals(failing.seen.length, 1);
+  assertEquals(healthy.seen.length, 2);
 });
 
 Deno.test("ctl does not follow a redirect", async () => {
-  await using other = startFakeNode(() => Response.json({ value: "v" }));
-  await using node = startFakeNode(() =>
-    new Response(null, { status: 307, headers: { location: `http://${other.api}/v1/kv/k` } })
-  );
-  const { code } = await runMain(["ctl", "--api", node.api, ...GET]);
+  await using target = startFakeNode(success);
+  await using node = startFakeNode(() => Response.redirect(`http://${target.api}/v1/kv/key`, 307));
 
-  assertEquals([code, other.seen.length], [1, 0]);
+  const { code } = await runMain(["ctl", "--api", node.api, ...READ]);
+
+  assertEquals(code, EXIT.failure);
+  assertEquals(target.seen, []);
 });
 
-Deno.test("ctl exits 130 when Ctrl-C interrupts a request", async (t) => {
-  await withUnresponsiveServer(async (api) => {
-    const stopped = runMain(["ctl", "--api", api, "raft", "log", "tail"], {
-      onListen: (interrupt) => queueMicrotask(interrupt),
-    });
-    const { code, err } = await stopped;
+// Tokens
 
-    assertEquals(code, 130);
-    await assertWording(t, err);
+const TOKEN = "token-of-sixteen-or-more";
+
+/** Runs a test with the path of a file that holds `TOKEN`, and has this mode. */
+function withTokenFile(mode: number, run: (path: string) => Promise<void>): Promise<void> {
+  return withTempDirectory(async (directory) => {
+    const path = `${directory}/token`;
+    await Deno.writeTextFile(path, `${TOKEN}\n`);
+    await Deno.chmod(path, mode);
+    await run(path);
   });
-});
+}
 
-Deno.test("requestTo() escapes path parameters, and puts the other defined parameters into the query", () => {
-  assertEquals(requestTo("GET /v1/kv/:key*", { key: "a/b?$&", stale: false }).path, "/v1/kv/a%2Fb%3F%24%26");
-  assertEquals(requestTo("GET /v1/nodes/:id/logs", { id: 2, lines: 0, after: null }).path, "/v1/nodes/2/logs?lines=0");
-});
+Deno.test("ctl sends the token from --token-file", () =>
+  withTokenFile(0o600, async (path) => {
+    await using node = startFakeNode(success);
 
-Deno.test("requestTo() marks a dry run as idempotent, but not the change itself", () => {
-  const idempotencyOf = (isDryRun: boolean): unknown[] => [
-    requestTo("POST /v1/config", { body: { dry_run: isDryRun } }).isIdempotent,
-    requestTo("DELETE /v1/backups/:backup", { backup: "b", dry_run: isDryRun }).isIdempotent,
-  ];
-  assertEquals([idempotencyOf(true), idempotencyOf(false)], [[true, true], [false, false]]);
-});
+    const { code } = await runMain(["ctl", "--api", node.api, "--token-file", path, ...READ]);
 
-Deno.test("the compiler refuses a request that does not fit its route", () => {
-  // @ts-expect-error The path needs an ID.
-  requestTo("GET /v1/nodes/:id", {});
-  // @ts-expect-error The query has no such parameter.
-  requestTo("GET /v1/slots", { member: 1 });
-  // @ts-expect-error The body is required.
-  requestTo("PUT /v1/nodes/:id/maintenance", { id: 1 });
-  // @ts-expect-error The target is a number.
-  requestTo("POST /v1/switchover", { body: { target: "node2" } });
+    assertEquals(code, EXIT.ok);
+    assertEquals(headerValues(node, "authorization"), [`Bearer ${TOKEN}`]);
+  }));
+
+Deno.test("ctl rejects a token file that others can read, without revealing the token", () =>
+  withTokenFile(0o644, async (path) => {
+    await using node = startFakeNode(success);
+
+    const { code, err } = await runMain(["ctl", "--api", node.api, "--token-file", path, ...READ]);
+
+    assertEquals(code, EXIT.failure);
+    assertEquals(node.seen, []);
+    assertStringIncludes(err, "chmod 600");
+    assert(!err.includes("sixteen"), "Part of the token was printed");
+  }));
+
+Deno.test("ctl sends no Authorization header without a token", async () => {
+  await using node = startFakeNode(success);
+
+  await runMain(["ctl", "--api", node.api, ...READ]);
+
+  assertEquals(headerValues(node, "authorization"), [null]);
 });

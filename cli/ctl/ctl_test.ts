@@ -1,124 +1,183 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+// The ctl commands that map to a single API request: those for Raft's members, its key-value store and its log. They
+// run against a fake node, and `seen` lists the requests that it has received.
+
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import { type FakeIoOptions, maskVolatile, runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { type FakeIoOptions, maskVolatile, type RecordedRequest, runMain } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
+import { EXIT } from "../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const REQUESTS: Array<[args: string[], route: string, body: unknown]> = [
-  [["node", "add", "4", "h:7400"], "POST /v1/nodes", { id: 4, raft_address: "h:7400" }],
+const acceptAll = (): Response => Response.json({});
+
+/** Runs a command that must succeed with exactly one request, and returns that request. */
+async function requestOf(args: string[], io: FakeIoOptions = {}): Promise<RecordedRequest & { route: string }> {
+  const { code, err, seen: [request, ...others] } = await ctl(args, acceptAll, io);
+  assertEquals(err, "");
+  assertEquals(code, EXIT.ok);
+  assert(request);
+  assertEquals(others, []);
+  return { ...request, route: `${request.method} ${request.path}` };
+}
+
+/** Runs a command that must succeed against a node that sends `response`, and returns its standard output. */
+async function outputOf(line: string, response: object, io: FakeIoOptions = {}): Promise<string> {
+  const { code, out, err } = await ctl(line.split(" "), () => Response.json(response), io);
+  assertEquals(code, EXIT.ok, err);
+  return out;
+}
+
+// Requests
+
+const WRITES: [line: string, route: string, body: unknown][] = [
+  ["node add 4 h:7400", "POST /v1/nodes", { id: 4, raft_address: "h:7400" }],
+  ["add-node 4 h 7400 --role witness", "POST /v1/nodes", { id: 4, raft_address: "h:7400", role: "witness" }],
   [
-    ["add-node", "4", "h", "7400", "--role", "witness"],
-    "POST /v1/nodes",
-    { id: 4, raft_address: "h:7400", role: "witness" },
-  ],
-  [
-    ["node", "add", "4", "h:1", "--expected-configuration", "5"],
+    "node add 4 h:1 --expected-configuration 5",
     "POST /v1/nodes",
     { id: 4, raft_address: "h:1", expected_configuration_index: 5 },
   ],
-  [["node", "remove", "4", "-y"], "DELETE /v1/nodes/4", null],
-  [["remove-node", "4", "--force", "--yes"], "DELETE /v1/nodes/4?force=true", null],
-  [["raft", "promote", "4"], "POST /v1/nodes/4/promote", {}],
-  [["raft", "transfer"], "POST /v1/transfer", {}],
-  [["raft", "transfer", "2"], "POST /v1/transfer", { target: 2 }],
-  [["raft", "election"], "POST /v1/election", {}],
-  [["raft", "snapshot"], "POST /v1/snapshot", {}],
-  [["kv", "put", "a/b ?", "v"], "PUT /v1/kv/a%2Fb%20%3F", { value: "v" }],
-  [["kv", "put", "k", "v", "--if-revision", "0"], "PUT /v1/kv/k", { value: "v", if_revision: 0 }],
-  [["kv", "put", "k", "/w==", "--base64"], "PUT /v1/kv/k", { value_base64: "/w==" }],
-  [["kv", "put", "k", "aGk=", "--base64"], "PUT /v1/kv/k", { value: "hi" }],
-  [["kv", "put", "k", "-"], "PUT /v1/kv/k", { value: "from input\n" }],
-  [["kv", "put", "k", "--file", "bin"], "PUT /v1/kv/k", { value_base64: "/wA=" }],
-  [["kv", "put", "k", "--file", "bom"], "PUT /v1/kv/k", { value: "\ufeffx" }],
-  [["kv", "cas", "k", "old", "new"], "PUT /v1/kv/k", { value: "new", if_value: "old" }],
-  [["kv", "delete", "k"], "DELETE /v1/kv/k", null],
-  [["kv", "delete", "k", "--if-revision", "7"], "DELETE /v1/kv/k?if_revision=7", null],
-  [["kv", "get", "k", "--stale"], "GET /v1/kv/k?stale=true", null],
-  [["kv", "list"], "GET /v1/kv?limit=100", null],
-  [["kv", "list", "a&b", "-n5", "--stale"], "GET /v1/kv?prefix=a%26b&limit=5&stale=true", null],
-  [["raft", "log", "append", "x"], "POST /v1/log", { data: "x" }],
-  [["raft", "log", "read"], "GET /v1/log?from=1&limit=100", null],
-  [["raft", "log", "read", "7", "--stale"], "GET /v1/log/7?stale=true", null],
+  ["node remove 4 -y", "DELETE /v1/nodes/4", null],
+  ["remove-node 4 --force --yes", "DELETE /v1/nodes/4?force=true", null],
+  ["raft promote 4", "POST /v1/nodes/4/promote", {}],
+  ["raft transfer", "POST /v1/transfer", {}],
+  ["raft transfer 2", "POST /v1/transfer", { target: 2 }],
+  ["raft election", "POST /v1/election", {}],
+  ["raft snapshot", "POST /v1/snapshot", {}],
+  ["raft log append x", "POST /v1/log", { data: "x" }],
+  ["kv put k v --if-revision 0", "PUT /v1/kv/k", { value: "v", if_revision: 0 }],
+  ["kv cas k old new", "PUT /v1/kv/k", { value: "new", if_value: "old" }],
+  ["kv delete k", "DELETE /v1/kv/k", null],
+  ["kv delete k --if-revision 7", "DELETE /v1/kv/k?if_revision=7", null],
 ];
 
-/** Standard input, a file that is not UTF-8, and one that starts with a byte order mark. */
-const FAKE_IO: FakeIoOptions = {
-  input: "from input\n",
-  files: { bin: new Uint8Array([255, 0]), bom: new Uint8Array([0xef, 0xbb, 0xbf, 0x78]) },
-};
+for (const [line, route, body] of WRITES) {
+  Deno.test(`ctl ${line} sends its write as JSON with an idempotency key`, async () => {
+    const request = await requestOf(line.split(" "));
 
-for (const [args, route, body] of REQUESTS) {
-  Deno.test(`ctl ${args.join(" ")} sends ${route}`, async () => {
-    const { code, seen, err } = await ctl(args, () => Response.json({}), FAKE_IO);
-    const [first] = seen;
-
-    assertEquals([code, err, seen.length], [0, "", 1]);
-    assertEquals(`${first?.method} ${first?.path}`, route);
-    assertEquals(first?.body, body);
-    const isChange = !route.startsWith("GET");
-    assertEquals(first?.headers.get("content-type"), isChange ? "application/json" : null);
-    assertEquals(first?.headers.has("idempotency-key"), isChange);
+    assertEquals(request.route, route);
+    assertEquals(request.body, body);
+    assertEquals(request.headers.get("content-type"), "application/json");
+    assert(request.headers.has("idempotency-key"));
   });
 }
 
-const OUTPUTS: Array<[args: string[], response: unknown, stdout: string]> = [
-  [["kv", "put", "k", "v", "-q"], { revision: 6, created: false }, ""],
-  [["kv", "get", "k"], { key: "k", value: "v\x1b" }, "v\x1b"],
-  [["kv", "get", "k"], { key: "k", value_base64: "aGk=" }, "hi"],
-  [["kv", "get", "k", "--base64"], { key: "k", value: "hi" }, "aGk=\n"],
-  [["kv", "list", "--keys"], { kvs: [{ key: "k" }, { key: "l" }] }, "k\nl\n"],
-  [["kv", "list", "--keys"], { kvs: [] }, ""],
-  [["raft", "log", "append", "x"], { index: 12 }, "12\n"],
-  [["raft", "log", "append", "x", "-q"], { index: 12 }, "12\n"],
-  [["raft", "log", "read", "7"], { index: 7, data: "d" }, "d"],
-  [
-    ["raft", "log", "read"],
-    { entries: [{ index: 1, data: "a" }, { index: 2, data_base64: "/w==" }] },
-    "1  a\n2  /w==\n",
-  ],
+const READS: [line: string, route: string][] = [
+  ["kv get k --stale", "GET /v1/kv/k?stale=true"],
+  ["kv list", "GET /v1/kv?limit=100"],
+  ["kv list a&b -n5 --stale", "GET /v1/kv?prefix=a%26b&limit=5&stale=true"],
+  ["raft log read", "GET /v1/log?from=1&limit=100"],
+  ["raft log read 7 --stale", "GET /v1/log/7?stale=true"],
 ];
 
-for (const [args, response, expected] of OUTPUTS) {
-  Deno.test(`ctl ${args.join(" ")} prints ${JSON.stringify(expected)}`, async () => {
-    const { code, out } = await ctl(args, () => Response.json(response));
+for (const [line, route] of READS) {
+  Deno.test(`ctl ${line} sends its read without a body or an idempotency key`, async () => {
+    const request = await requestOf(line.split(" "));
 
-    assertEquals([code, out], [0, expected]);
+    assertEquals(request.route, route);
+    assertEquals(request.body, null);
+    assertEquals(request.headers.get("content-type"), null);
+    assertEquals(request.headers.get("idempotency-key"), null);
   });
 }
 
-const REPORTS: Array<[string[], unknown]> = [
-  [["raft", "transfer"], { leader_id: 2, term: 7 }],
-  [["kv", "put", "k", "v"], { revision: 5, created: true }],
-  [["kv", "put", "k", "v"], { revision: 6, created: false }],
-  [["kv", "delete", "k"], { revision: 7, deleted: 1 }],
-  [["kv", "delete", "k"], { revision: 7, deleted: 0 }],
-  [["kv", "list"], { kvs: [] }],
-  [["kv", "list"], { kvs: [{ key: "k", mod_revision: 3, value: "a\nb" }] }],
-  [["raft", "log", "wait", "7"], { index: 7 }],
-];
+Deno.test("kv put escapes the key in the path", async () => {
+  const request = await requestOf(["kv", "put", "a/b ?", "v"]);
 
-for (const [args, response] of REPORTS) {
-  Deno.test(`ctl ${args.join(" ")} reports ${JSON.stringify(response)}`, async (t) => {
-    const { code, out } = await ctl(args, () => Response.json(response));
+  assertEquals(request.route, "PUT /v1/kv/a%2Fb%20%3F");
+  assertEquals(request.body, { value: "v" });
+});
 
-    assertEquals(code, 0);
-    await assertWording(t, out);
-  });
+/** Runs `kv put k` with these further arguments, and returns the body that it sends for that key. */
+async function bodyOfPut(args: string[], io: FakeIoOptions = {}): Promise<unknown> {
+  const request = await requestOf(["kv", "put", "k", ...args], io);
+  assertEquals(request.route, "PUT /v1/kv/k");
+  return request.body;
 }
 
-Deno.test("--json prints the API's response to a write, even with --quiet", async () => {
+Deno.test("kv put --base64 sends a value that is UTF-8 as text", async () => {
+  assertEquals(await bodyOfPut([btoa("hi"), "--base64"]), { value: "hi" });
+});
+
+Deno.test("kv put --base64 sends any other value as base64", async () => {
+  const notUtf8 = Uint8Array.of(0xff).toBase64();
+
+  assertEquals(await bodyOfPut([notUtf8, "--base64"]), { value_base64: notUtf8 });
+});
+
+Deno.test('kv put reads the value "-" from standard input', async () => {
+  assertEquals(await bodyOfPut(["-"], { input: "from input\n" }), { value: "from input\n" });
+});
+
+Deno.test("kv put --file sends a file that is not UTF-8 as base64", async () => {
+  const binary = Uint8Array.of(0xff, 0);
+
+  assertEquals(await bodyOfPut(["--file", "binary"], { files: { binary } }), { value_base64: binary.toBase64() });
+});
+
+Deno.test("kv put --file keeps a byte order mark", async () => {
+  assertEquals(await bodyOfPut(["--file", "text"], { files: { text: "\ufeffx" } }), { value: "\ufeffx" });
+});
+
+// Output
+
+Deno.test("kv put reports a new key", async (t) => {
+  await assertWording(t, await outputOf("kv put k v", { revision: 5, created: true }));
+});
+
+Deno.test("kv put reports a changed key", async (t) => {
+  await assertWording(t, await outputOf("kv put k v", { revision: 6, created: false }));
+});
+
+Deno.test("kv put -q prints nothing", async () => {
+  assertEquals(await outputOf("kv put k v -q", { revision: 6, created: false }), "");
+});
+
+Deno.test("kv put --json prints the API's response, even with -q", async () => {
   const response = { revision: 5, created: true };
-  const { out } = await ctl(["kv", "put", "k", "v", "--json", "-q"], () => Response.json(response));
+
+  const out = await outputOf("kv put k v --json -q", response);
 
   assertEquals(JSON.parse(out), response);
 });
 
-Deno.test("kv get escapes control characters on a terminal", async () => {
-  const { out } = await ctl(["kv", "get", "k"], () => Response.json({ value: "a\x1b[2J\n" }), { isTerminal: true });
+Deno.test("kv get prints the exact value to a pipe", async () => {
+  assertEquals(await outputOf("kv get k", { key: "k", value: "v\x1b" }), "v\x1b");
+});
 
-  assertEquals(out, "a\\u001b[2J\n\n");
+Deno.test("kv get escapes control characters on a terminal", async () => {
+  assertEquals(await outputOf("kv get k", { value: "a\x1b[2J\n" }, { isTerminal: true }), "a\\u001b[2J\n\n");
+});
+
+Deno.test("kv get decodes a value that arrives as base64", async () => {
+  assertEquals(await outputOf("kv get k", { key: "k", value_base64: btoa("hi") }), "hi");
+});
+
+Deno.test("kv get --base64 encodes the value", async () => {
+  assertEquals(await outputOf("kv get k --base64", { key: "k", value: "hi" }), `${btoa("hi")}\n`);
+});
+
+Deno.test("kv delete reports a deleted key", async (t) => {
+  await assertWording(t, await outputOf("kv delete k", { revision: 7, deleted: 1 }));
+});
+
+Deno.test("kv delete succeeds for a key that does not exist", async (t) => {
+  await assertWording(t, await outputOf("kv delete k", { revision: 7, deleted: 0 }));
+});
+
+Deno.test("kv list prints only the header if there are no keys", async (t) => {
+  await assertWording(t, await outputOf("kv list", { kvs: [] }));
+});
+
+Deno.test("kv list keeps each value on one line", async (t) => {
+  await assertWording(t, await outputOf("kv list", { kvs: [{ key: "k", mod_revision: 3, value: "a\nb" }] }));
+});
+
+Deno.test("kv list --keys prints one line for each key", async () => {
+  assertEquals(await outputOf("kv list --keys", { kvs: [{ key: "k" }, { key: "l" }] }), "k\nl\n");
+  assertEquals(await outputOf("kv list --keys", { kvs: [] }), "");
 });
 
 Deno.test("kv list notes that the result was truncated", async (t) => {
@@ -127,35 +186,63 @@ Deno.test("kv list notes that the result was truncated", async (t) => {
   await assertWording(t, err);
 });
 
-const INVALID_ARGS: string[][] = [
-  ["kv", "put", "k"],
-  ["kv", "put", "k", "v", "--file", "bin"],
-  ["kv", "put", "k", "%%", "--base64"],
-  ["node", "add", "4", "h"],
+Deno.test("raft transfer reports the new leader", async (t) => {
+  await assertWording(t, await outputOf("raft transfer", { leader_id: 2, term: 7 }));
+});
+
+Deno.test("raft log append prints the entry's index, even with -q", async () => {
+  assertEquals(await outputOf("raft log append x", { index: 12 }), "12\n");
+  assertEquals(await outputOf("raft log append x -q", { index: 12 }), "12\n");
+});
+
+Deno.test("raft log read INDEX prints only the entry's data", async () => {
+  assertEquals(await outputOf("raft log read 7", { index: 7, data: "d" }), "d");
+});
+
+Deno.test("raft log read lists the entries, with binary data as base64", async () => {
+  const entries = [{ index: 1, data: "a" }, { index: 2, data_base64: "/w==" }];
+
+  assertEquals(await outputOf("raft log read", { entries }), "1  a\n2  /w==\n");
+});
+
+Deno.test("raft log wait reports that the entry is applied", async (t) => {
+  await assertWording(t, await outputOf("raft log wait 7", { index: 7 }));
+});
+
+// Errors
+
+const USAGE_ERRORS = [
+  { name: "kv put needs a value", line: "kv put k" },
+  { name: "kv put rejects a value together with --file", line: "kv put k v --file text" },
+  { name: "kv put --base64 rejects invalid base64", line: "kv put k %% --base64" },
+  { name: "node add rejects an address without a port", line: "node add 4 h" },
 ];
 
-for (const args of INVALID_ARGS) {
-  Deno.test(`ctl ${args.join(" ")} exits 2 and sends no request`, async (t) => {
-    const { code, err, seen } = await ctl(args, () => Response.json({}), FAKE_IO);
+for (const { name, line } of USAGE_ERRORS) {
+  Deno.test(name, async (t) => {
+    const { code, err, seen } = await ctl(line.split(" "), acceptAll, { files: { text: "content" } });
 
-    assertEquals([code, seen.length], [2, 0]);
+    assertEquals(code, EXIT.usage);
+    assertEquals(seen, []);
     await assertWording(t, err);
   });
 }
 
 Deno.test("kv put --file names a file that does not exist", async (t) => {
-  const { code, err } = await ctl(["kv", "put", "k", "--file", "nowhere"], () => Response.json({}));
+  const { code, err } = await ctl(["kv", "put", "k", "--file", "nowhere"], acceptAll);
 
-  assertEquals(code, 1);
+  assertEquals(code, EXIT.failure);
   await assertWording(t, err);
 });
 
-Deno.test("ctl names an address that refuses connections, and suggests pgraft serve", async (t) => {
-  const api = `127.0.0.1:${freePort()}`;
-  const { code, out, err } = await runMain(["ctl", "--api", api, "status"]);
+Deno.test("ctl suggests pgraft serve if its address refuses connections", async (t) => {
+  const closedAddress = `127.0.0.1:${freePort()}`;
 
-  assertEquals([code, out], [1, ""]);
-  assertStringIncludes(err, api);
+  const { code, out, err } = await runMain(["ctl", "--api", closedAddress, "status"]);
+
+  assertEquals(code, EXIT.failure);
+  assertEquals(out, "");
+  assertStringIncludes(err, closedAddress);
   assertStringIncludes(err, "pgraft serve");
   await assertWording(t, maskVolatile(err));
 });

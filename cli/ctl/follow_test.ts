@@ -1,167 +1,226 @@
-import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
-import { fakeProblem, type FakeResponder, maskVolatile, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
+// The commands that follow a stream of server-sent events, against a fake node. `ctl watch` (or `kv watch`) follows the
+// key-value store, in which each write has a revision number. `ctl logs events` follows the cluster's events.
+
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { freePort } from "../../tests/kits/base/ports.ts";
+import {
+  type FakeIoOptions,
+  fakeProblem,
+  type FakeResponder,
+  maskVolatile,
+  runMain,
+  startFakeNode,
+} from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
+import { EXIT } from "../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-/** A response of server-sent events that ends after `text`, or stays open until the client disconnects. */
-function stream(text: string, end: "ends" | "goes on" = "ends"): Response {
-  const body = new ReadableStream<Uint8Array>({
-    start(controller): void {
-      controller.enqueue(new TextEncoder().encode(text));
-      if (end === "ends") controller.close();
-    },
-  });
-  return new Response(body, { headers: { "content-type": "text/event-stream" } });
+const HEADERS = { "content-type": "text/event-stream" };
+
+/** Formats a server-sent event. */
+function event(type: string, id: string | number, data: object): string {
+  return `event:${type}\nid:${id}\ndata:${JSON.stringify(data)}\n\n`;
 }
 
-/** The server-sent events of one put per revision: revision 7 sets the key `k7`. */
-function changes(...revisions: number[]): string {
-  return revisions.map((revision) => {
-    const change = { type: "put", key: `k${revision}`, value: "v", mod_revision: revision };
-    const data = JSON.stringify({ revision, changes: [change] });
-    return `event:change\nid:${revision}\ndata:${data}\n\n`;
-  }).join("");
+/** The event for a put at this revision: revision 7 sets the key "k7" to "v". */
+function putAt(revision: number): string {
+  const change = { type: "put", key: `k${revision}`, value: "v", mod_revision: revision };
+  return event("change", revision, { revision, changes: [change] });
 }
 
-Deno.test("ctl watch resumes after the last change when its stream breaks", async (t) => {
-  const { code, out, err, seen } = await ctl(
-    ["watch", "k"],
-    (_seen, count) =>
-      count === 1
-        ? stream(`event:progress\nid:6\ndata:{"revision":6}\n\n${changes(7)}`)
-        : stream(changes(8, 9), "goes on"),
-    {
-      onOut: (out, interrupt) => {
-        if (out.includes("k9")) interrupt();
-      },
+/** A response that ends after these events. */
+function endingStream(...events: string[]): Response {
+  return new Response(events.join(""), { headers: HEADERS });
+}
+
+/** A response that stays open after these events, until the client disconnects. */
+function openStream(...events: string[]): Response {
+  const bytes = new TextEncoder().encode(events.join(""));
+  return new Response(new ReadableStream({ start: (controller) => controller.enqueue(bytes) }), { headers: HEADERS });
+}
+
+/** Presses Ctrl-C once the output contains `text`. */
+function interruptAfter(text: string): FakeIoOptions {
+  return {
+    onOut: (out, interrupt) => {
+      if (out.includes(text)) interrupt();
     },
-  );
-  assertEquals([code, out], [130, "7  put  k7  v\n8  put  k8  v\n9  put  k9  v\n"]);
+  };
+}
+
+Deno.test("watch resumes after the last change when its stream breaks", async (t) => {
+  const node: FakeResponder = (_request, requestNumber) =>
+    requestNumber === 1
+      ? endingStream(event("progress", 6, { revision: 6 }), putAt(7))
+      : openStream(putAt(8), putAt(9));
+
+  const { code, out, err, seen } = await ctl(["watch", "k"], node, interruptAfter("k9"));
+
+  assertEquals(seen.map(({ path }) => path), ["/v1/watch?prefix=k", "/v1/watch?prefix=k"]);
+  assertEquals(seen.map(({ headers }) => headers.get("last-event-id")), [null, "7"]);
+  assertEquals(code, EXIT.interrupted);
+  assertEquals(out, "7  put  k7  v\n8  put  k8  v\n9  put  k9  v\n");
   await assertWording(t, maskVolatile(err));
-  assertEquals(seen.map(({ path, headers }) => [path, headers.get("last-event-id")]), [
-    ["/v1/watch?prefix=k", null],
-    ["/v1/watch?prefix=k", "7"],
-  ]);
 });
 
-Deno.test("ctl watch reconnects to another node when its own stops", async () => {
-  await using second = startFakeNode(() => stream(changes(8), "goes on"));
-  const first = startFakeNode(() => stream(changes(7), "goes on"));
+Deno.test("watch resumes on another node when its own stops", async () => {
+  const first = startFakeNode(() => openStream(putAt(7)));
+  await using second = startFakeNode(() => openStream(putAt(8)));
+  const stopFirst = (): PromiseLike<void> => first[Symbol.asyncDispose]();
+
   const { code, out } = await runMain(["ctl", "--api", `${first.api},${second.api}`, "kv", "watch"], {
     onOut: (out, interrupt) => {
       if (out.includes("k8")) interrupt();
-      else if (out.includes("k7")) void first[Symbol.asyncDispose]();
+      else if (out.includes("k7")) void stopFirst();
     },
   });
 
-  assertEquals([code, out], [130, "7  put  k7  v\n8  put  k8  v\n"]);
   assertEquals(second.seen[0]?.headers.get("last-event-id"), "7");
+  assertEquals(code, EXIT.interrupted);
+  assertEquals(out, "7  put  k7  v\n8  put  k8  v\n");
 });
 
-const COMPACTED: [string, FakeResponder][] = [
-  ["an HTTP error", () => fakeProblem(410, "compacted", { detail: "Changes before 9 are gone" })],
-  [
-    "an event",
-    () => stream('event:compacted\ndata:{"code":"compacted","detail":"Changes before 9 are gone"}\n\n'),
-  ],
-];
+const COMPACTED = { code: "compacted", detail: "Changes before 9 are gone" };
+const REPORTS_OF_COMPACTION: Record<string, FakeResponder> = {
+  "an HTTP error": () => fakeProblem(410, COMPACTED.code, COMPACTED),
+  "an event": () => endingStream(`event:compacted\ndata:${JSON.stringify(COMPACTED)}\n\n`),
+};
 
-for (const [how, answer] of COMPACTED) {
-  Deno.test(`ctl watch exits 1 when ${how} reports that the revision was compacted`, async (t) => {
-    const { code, err, seen } = await ctl(["watch", "--from", "3"], answer);
-    assertEquals([code, seen.length], [1, 1]);
+for (const [report, node] of Object.entries(REPORTS_OF_COMPACTION)) {
+  Deno.test(`watch gives up when ${report} reports that its revision was compacted`, async (t) => {
+    const { code, err, seen } = await ctl(["watch", "--from", "3"], node);
+
+    assertEquals(code, EXIT.failure);
+    assertEquals(seen.length, 1);
     assertMatch(err, /Changes before 9 are gone.*compacted/);
     assertStringIncludes(err, "kv list");
     await assertWording(t, maskVolatile(err));
   });
 }
 
-Deno.test("ctl watch prints a deletion of an exact key, and whole revisions with --json", async () => {
-  const revision = { revision: 4, changes: [{ type: "delete", key: "a\u0007", mod_revision: 4 }] };
-  const event = `event:change\nid:4\ndata:${JSON.stringify(revision)}\n\n`;
-  const watch = (line: string[]) =>
-    ctl(line, () => stream(event, "goes on"), { onOut: (_out, interrupt) => interrupt() });
-  const text = await watch(["watch", "a", "--exact", "--from", "4"]);
-  assertEquals(text.out, "4  delete  a\\u0007\n");
-  assertEquals(text.seen[0]?.path, "/v1/watch?key=a&from=4");
+/** A revision that deletes a key with a control character. */
+const DELETION = { revision: 4, changes: [{ type: "delete", key: "a\u0007", mod_revision: 4 }] };
+const nodeWithDeletion = (): Response => openStream(event("change", DELETION.revision, DELETION));
 
-  const json = await watch(["watch", "--json", "--previous"]);
-  assertEquals(JSON.parse(json.out), revision);
+Deno.test("watch --exact asks for one key instead of a prefix", async () => {
+  const { seen } = await ctl(["watch", "a", "--exact", "--from", "4"], nodeWithDeletion, interruptAfter("\n"));
+
+  assertEquals(seen[0]?.path, "/v1/watch?key=a&from=4");
 });
 
-const LEADER =
-  'event:leader\nid:aaaaaaaa-5\ndata:{"node":1,"at_ms":0,"text":"node 2 leads in term 3","leader_id":2,"term":3}\n\n';
+Deno.test("watch prints a deletion with its key escaped", async () => {
+  const { out } = await ctl(["watch", "a"], nodeWithDeletion, interruptAfter("\n"));
 
-Deno.test("ctl logs events --once prints past events and exits", async (t) => {
-  const { code, out, err, seen } = await ctl(
-    ["logs", "events", "--once", "--last", "5", "--kind", "leader", "--kind", "phase"],
-    () =>
-      stream(
-        `event:now\nid:aaaaaaaa-4\ndata:{"node":1,"stage":"running","leader_id":2,"term":3,"primary":0,"role":"follower","members":[1,2],"disk_full":false,"phase":"unformed","epoch":0,"paused":false,"mode":"quorum"}\n\n${LEADER}`,
-      ),
-  );
-  assertEquals(code, 0);
-  await assertWording(t, out);
-  await assertWording(t, maskVolatile(err));
+  assertEquals(out, "4  delete  a\\u0007\n");
+});
+
+Deno.test("watch --json prints whole revisions", async () => {
+  const { out } = await ctl(["watch", "--json", "--previous"], nodeWithDeletion, interruptAfter("\n"));
+
+  assertEquals(JSON.parse(out), DELETION);
+});
+
+/** The first event of a stream, which describes the node's current state. */
+const NOW_EVENT = event("now", "aaaaaaaa-4", {
+  node: 1,
+  stage: "running",
+  leader_id: 2,
+  term: 3,
+  primary: 0,
+  role: "follower",
+  members: [1, 2],
+  disk_full: false,
+  phase: "unformed",
+  epoch: 0,
+  paused: false,
+  mode: "quorum",
+});
+const LEADER_EVENT = event("leader", "aaaaaaaa-5", {
+  node: 1,
+  at_ms: 0,
+  text: "node 2 leads in term 3",
+  leader_id: 2,
+  term: 3,
+});
+
+Deno.test("logs events passes its options on in one request", async () => {
+  const args = ["logs", "events", "--once", "--last", "5", "--kind", "leader", "--kind", "phase"];
+
+  const { seen } = await ctl(args, () => endingStream(NOW_EVENT, LEADER_EVENT));
+
   assertEquals(seen.map(({ path }) => path), ["/v1/events?last=5&kinds=leader%2Cphase&once=true"]);
 });
 
-Deno.test("ctl logs events --once fails if the connection is lost before the last event", async () => {
-  const node = startFakeNode(() => stream(LEADER, "goes on"));
-  let stopping: PromiseLike<void> | undefined;
-  const { code } = await runMain(["ctl", "--api", node.api, "logs", "events", "--once"], {
-    onOut: () => {
-      stopping ??= node[Symbol.asyncDispose]();
-    },
-  });
+Deno.test("logs events --once prints the past events on stdout, and the node's state on stderr", async (t) => {
+  const { code, out, err } = await ctl(["logs", "events", "--once"], () => endingStream(NOW_EVENT, LEADER_EVENT));
 
+  assertEquals(code, EXIT.ok);
+  await assertWording(t, out);
+  await assertWording(t, maskVolatile(err));
+});
+
+Deno.test("logs events --once fails if the connection is lost before the last event", async () => {
+  const node = startFakeNode(() => openStream(LEADER_EVENT));
+  let stopping: PromiseLike<void> | undefined;
+  const stopNode = (): void => {
+    stopping ??= node[Symbol.asyncDispose]();
+  };
+
+  const { code } = await runMain(["ctl", "--api", node.api, "logs", "events", "--once"], { onOut: stopNode });
   await stopping;
 
-  assertEquals(code, 1);
+  assertEquals(code, EXIT.failure);
 });
 
-Deno.test("ctl logs events --json reports lost events, and prints each event's ID", async () => {
-  const { out } = await ctl(
-    ["logs", "events", "--json", "--once"],
-    () => stream(`event:lost\nid:aaaaaaaa-3\ndata:{"lost":3}\n\n${LEADER}`),
-  );
-  const lines = out.trim().split("\n").map((line) => JSON.parse(line));
+Deno.test("logs events --json prints each event with its ID, even a notice of lost events", async () => {
+  const node = (): Response => endingStream(event("lost", "aaaaaaaa-3", { lost: 3 }), LEADER_EVENT);
 
-  assertEquals(lines.map(({ event, id }) => [event, id]), [["lost", "aaaaaaaa-3"], ["leader", "aaaaaaaa-5"]]);
+  const { out } = await ctl(["logs", "events", "--json", "--once"], node);
+
+  const printed = out.trim().split("\n").map((line) => JSON.parse(line));
+  assertEquals(printed.map(({ event }) => event), ["lost", "leader"]);
+  assertEquals(printed.map(({ id }) => id), ["aaaaaaaa-3", "aaaaaaaa-5"]);
 });
 
-for (const line of [["kv", "watch"], ["logs", "events"]]) {
-  Deno.test(`ctl ${line.join(" ")} fails immediately if no node is listening`, async (t) => {
-    const node = startFakeNode(() => fakeProblem(404, "not_found"));
+for (const command of ["kv watch", "logs events"]) {
+  Deno.test(`${command} fails immediately if no node is listening`, async (t) => {
+    const closedAddress = `127.0.0.1:${freePort()}`;
 
-    await node[Symbol.asyncDispose]();
-    const { code, err } = await runMain(["ctl", "--api", node.api, ...line]);
+    const { code, err } = await runMain(["ctl", "--api", closedAddress, ...command.split(" ")]);
 
-    assertEquals(code, 1);
+    assertEquals(code, EXIT.failure);
     await assertWording(t, maskVolatile(err));
   });
 }
 
-Deno.test("ctl logs level, metrics reset and kv compact send the matching requests", async () => {
-  const cases: [string[], string, unknown][] = [
-    [["logs", "level"], "GET /v1/log-level", null],
-    [["logs", "level", "debug"], "PUT /v1/log-level", { level: "debug" }],
-    [["logs", "level", "configured"], "PUT /v1/log-level", { level: null }],
-    [["metrics", "reset"], "POST /v1/metrics/reset", {}],
-    [["kv", "compact", "7"], "POST /v3/kv/compaction", { revision: "7" }],
-  ];
-  for (const [line, route, body] of cases) {
-    const { code, seen } = await ctl(line, () => Response.json({ level: "debug", configured: "info" }));
-    const [request] = seen;
-    assertEquals([code, `${request?.method} ${request?.path}`], [0, route]);
-    assertEquals(request?.body, body);
-  }
-});
+// Related commands that send a single request.
 
-Deno.test("ctl logs level rejects an unknown level", async () => {
-  const invalid = await ctl(["logs", "level", "loud"], () => Response.json({}));
-  assertEquals([invalid.code, invalid.seen.length], [2, 0]);
-  assert(invalid.err.includes("loud"));
+const REQUESTS = [
+  { line: "logs level", route: "GET /v1/log-level", body: null },
+  { line: "logs level debug", route: "PUT /v1/log-level", body: { level: "debug" } },
+  { line: "logs level configured", route: "PUT /v1/log-level", body: { level: null } },
+  { line: "metrics reset", route: "POST /v1/metrics/reset", body: {} },
+  { line: "kv compact 7", route: "POST /v3/kv/compaction", body: { revision: "7" } },
+];
+
+for (const { line, route, body } of REQUESTS) {
+  Deno.test(`${line} sends ${route}`, async () => {
+    const node = (): Response => Response.json({ level: "debug", configured: "info" });
+
+    const { code, seen: [request] } = await ctl(line.split(" "), node);
+
+    assertEquals(code, EXIT.ok);
+    assertEquals(`${request?.method} ${request?.path}`, route);
+    assertEquals(request?.body, body);
+  });
+}
+
+Deno.test("logs level rejects an unknown level", async () => {
+  const { code, err, seen } = await ctl(["logs", "level", "loud"], () => Response.json({}));
+
+  assertEquals(code, EXIT.usage);
+  assertEquals(seen, []);
+  assertStringIncludes(err, "loud");
 });

@@ -1,3 +1,5 @@
+// The cells and phrases from which `ctl status` is built. `sampleOf()` fills the fields that a test omits.
+
 import { assertEquals } from "@std/assert";
 import { describeQuorum, formatRoundedBytes } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type MemberJson } from "../../server/status/schemas.ts";
@@ -8,114 +10,132 @@ import { formatPhases } from "./phases.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const PRIMARY = {
-  id: 1,
-  name: "node1",
-  role: "primary",
-  timeline: 2,
-  lag_bytes: 0,
-  status_message: null,
-  status_code: null,
-};
-const STANDBY = {
-  id: 2,
-  name: "node2",
-  role: "standby",
-  state: "streaming",
-  timeline: 2,
-  lag_bytes: 1536,
-  status_message: null,
-  status_code: null,
-};
-const WITNESS = { id: 3, name: "node3", role: "none" };
+const REACHABLE = { status_message: null, status_code: null };
+const PRIMARY = { ...REACHABLE, id: 1, role: "primary", timeline: 2, lag_bytes: 0 };
+const SYNC_STANDBY = { ...REACHABLE, id: 2, role: "standby", state: "streaming", timeline: 2, lag_bytes: 1536 };
+const WITNESS = { id: 3, role: "none" };
 
-const MEMBER = CLUSTER_RESPONSE.entries.members.item;
 const CLUSTER = sampleOf(CLUSTER_RESPONSE, {
-  primary: { id: 1, epoch: 3, timeline: 2, lsn: "0/3000060" },
-  sync: { mode: "quorum", standbys: [2], required: 1, degraded: false },
-  members: [PRIMARY, STANDBY, WITNESS],
+  primary: { id: PRIMARY.id, epoch: 3, timeline: 2, lsn: "0/3000060" },
+  sync: { mode: "quorum", standbys: [SYNC_STANDBY.id], required: 1, degraded: false },
+  members: [PRIMARY, SYNC_STANDBY, WITNESS],
 });
 
-const amounts: Array<[number, string]> = [
-  [0, "0 B"],
-  [1023, "1023 B"],
-  [1024, "1.0 kB"],
-  [1536, "1.5 kB"],
-  [150 * 1024, "150 kB"],
-  [16 * 1024 * 1024, "16.0 MB"],
-  [2 ** 45, "32.0 TB"],
-  [2 ** 51, "2048 TB"],
-];
-
-for (const [bytes, want] of amounts) {
-  Deno.test(`formatRoundedBytes() shows ${bytes} bytes as ${want}`, () => {
-    assertEquals(formatRoundedBytes(bytes), want);
-  });
+/** Returns the cells of a member of `CLUSTER`, by column. */
+function cellsOf(member: object): Record<"timeline" | "lag" | "sync", unknown> {
+  const [timeline, lag, sync] = postgresCells(CLUSTER, sampleOf(CLUSTER_RESPONSE.entries.members.item, member));
+  return { timeline, lag, sync };
 }
 
-Deno.test("postgresCells() shows a node's timeline, its lag and whether it is a synchronous standby", () => {
-  const { members } = CLUSTER;
-  assertEquals(members.map((member) => postgresCells(CLUSTER, member)), [
-    ["2", "-", "-"], // primary
-    ["2", "1.5 kB", "yes"], // standby
-    ["-", "-", "-"], // witness
-  ]);
+Deno.test("postgresCells() shows only the timeline of the primary", () => {
+  assertEquals(cellsOf(PRIMARY), { timeline: "2", lag: "-", sync: "-" });
+});
 
-  const neverReported = { ...STANDBY, id: 4, timeline: 0, lag_bytes: null };
-  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, neverReported)), ["-", "-", "no"]);
+Deno.test("postgresCells() fills every cell of a synchronous standby", () => {
+  assertEquals(cellsOf(SYNC_STANDBY), { timeline: "2", lag: "1.5 kB", sync: "yes" });
+});
 
-  const stopped = { ...STANDBY, role: "none", state: "stopped" };
-  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, stopped)), ["2", "1.5 kB", "no"]);
+Deno.test("postgresCells() shows nothing for a witness, which runs no PostgreSQL", () => {
+  assertEquals(cellsOf(WITNESS), { timeline: "-", lag: "-", sync: "-" });
+});
+
+Deno.test("postgresCells() shows no timeline or lag for a standby that has no data yet", () => {
+  const newStandby = { ...SYNC_STANDBY, id: 4, timeline: 0, lag_bytes: null };
+
+  assertEquals(cellsOf(newStandby), { timeline: "-", lag: "-", sync: "no" });
+});
+
+Deno.test("postgresCells() does not call a stopped standby synchronous", () => {
+  const stopped = { ...SYNC_STANDBY, role: "none", state: "stopped" };
+
+  assertEquals(cellsOf(stopped), { timeline: "2", lag: "1.5 kB", sync: "no" });
+});
+
+Deno.test("formatRoundedBytes() shows an amount below 1 kB exactly", () => {
+  assertEquals(formatRoundedBytes(0), "0 B");
+  assertEquals(formatRoundedBytes(1023), "1023 B");
+});
+
+Deno.test("formatRoundedBytes() shows one decimal for a small number of its unit", () => {
+  assertEquals(formatRoundedBytes(1024), "1.0 kB");
+  assertEquals(formatRoundedBytes(1.5 * 1024), "1.5 kB");
+  assertEquals(formatRoundedBytes(16 * 1024 ** 2), "16.0 MB");
+  assertEquals(formatRoundedBytes(32 * 1024 ** 4), "32.0 TB");
+});
+
+Deno.test("formatRoundedBytes() shows no decimal for a large number of its unit", () => {
+  assertEquals(formatRoundedBytes(150 * 1024), "150 kB");
+});
+
+Deno.test("formatRoundedBytes() has no unit above TB", () => {
+  assertEquals(formatRoundedBytes(2048 * 1024 ** 4), "2048 TB");
 });
 
 Deno.test("describeQuorum() lists the standbys that commits wait for", async (t) => {
-  const cases = [
-    [0, []],
-    [1, []],
-    [1, ["c"]],
-    [1, ["a", "c"]],
-    [2, ["a", "c"]],
-    [2, ["a", "b", "c"]],
-  ] as const;
-  const texts: Record<string, string> = {};
-
-  for (const [required, standbys] of cases) texts[`${required} of [${standbys}]`] = describeQuorum(required, standbys);
-
-  await assertWording(t, texts);
+  await assertWording(t, {
+    "0 of []": describeQuorum(0, []),
+    "1 of []": describeQuorum(1, []),
+    "1 of [c]": describeQuorum(1, ["c"]),
+    "1 of [a,c]": describeQuorum(1, ["a", "c"]),
+    "2 of [a,c]": describeQuorum(2, ["a", "c"]),
+    "2 of [a,b,c]": describeQuorum(2, ["a", "b", "c"]),
+  });
 });
 
-Deno.test("formatMemberState() shows a sealed node as waiting", () => {
-  assertEquals(formatMemberState(sampleOf(MEMBER, { state: "waiting" })), "waiting");
-});
-
-Deno.test("formatPhases() omits phases of unknown duration", async (t) => {
+Deno.test("formatPhases() omits the phases of a failover whose duration is unknown", async (t) => {
   const phases_ms = { detect: 0, compare: 30, promote: null, verify: null, open: null };
+
   await assertWording(t, formatPhases({ phases_ms }));
+});
+
+Deno.test("formatPhases() is empty without a record of the failover", () => {
   assertEquals(formatPhases(null), "");
 });
 
-Deno.test("formatMemberState() shows a clone's progress once its size is known", async (t) => {
-  const progressOf = (
-    done_bytes: number,
-    total_bytes: number,
-    remaining_ms: number | null = null,
-  ): MemberJson["transfer_progress"] => ({
+/** The progress of a copy from node2, in which a tenth of the compared bytes had to be sent. */
+function progress(
+  { done, total, remainingMs = null }: { done: number; total: number; remainingMs?: number | null },
+): MemberJson["transfer_progress"] {
+  return {
     source: "node2",
-    done_bytes,
-    sent_bytes: Math.floor(done_bytes / 10),
-    total_bytes,
-    remaining_ms,
-  });
-  const cloning = (progress: MemberJson["transfer_progress"], step = 1): string =>
-    formatMemberState({ state: "cloning", transfer_progress: progress }, step);
+    done_bytes: done,
+    sent_bytes: Math.floor(done / 10),
+    total_bytes: total,
+    remaining_ms: remainingMs,
+  };
+}
 
+Deno.test("formatMemberState() shows only the state of a node that copies nothing", () => {
   assertEquals(formatMemberState({ state: "streaming" }), "streaming");
-  assertEquals(cloning(null), "cloning");
-  assertEquals(cloning(progressOf(0, 0)), "cloning");
-  await assertWording(t, {
-    "45.9 %": cloning(progressOf(459, 1000, 180_000)),
-    "45.9 % in steps of 10": cloning(progressOf(459, 1000, 180_000), 10),
-    "the source has grown": cloning(progressOf(9, 8)),
-    "running at 50 %": formatMemberState({ state: "running", transfer_progress: progressOf(1, 2) }),
-  });
+  assertEquals(formatMemberState({ state: "waiting" }), "waiting");
+});
+
+Deno.test("formatMemberState() shows no progress until a clone's size is known", () => {
+  assertEquals(formatMemberState({ state: "cloning", transfer_progress: null }), "cloning");
+  assertEquals(formatMemberState({ state: "cloning", transfer_progress: progress({ done: 0, total: 0 }) }), "cloning");
+});
+
+Deno.test("formatMemberState() shows a clone's progress in detail", async (t) => {
+  const transfer_progress = progress({ done: 459, total: 1000, remainingMs: 180_000 });
+
+  await assertWording(t, formatMemberState({ state: "cloning", transfer_progress }));
+});
+
+Deno.test("formatMemberState() shows only a rounded percentage if it is given a step", async (t) => {
+  const transfer_progress = progress({ done: 459, total: 1000, remainingMs: 180_000 });
+  const stepPercent = 10;
+
+  await assertWording(t, formatMemberState({ state: "cloning", transfer_progress }, stepPercent));
+});
+
+Deno.test("formatMemberState() stops at 100 % if the source has grown", async (t) => {
+  const transfer_progress = progress({ done: 9, total: 8 });
+
+  await assertWording(t, formatMemberState({ state: "cloning", transfer_progress }));
+});
+
+Deno.test("formatMemberState() shows the progress of a running node as catching up", async (t) => {
+  const transfer_progress = progress({ done: 1, total: 2 });
+
+  await assertWording(t, formatMemberState({ state: "running", transfer_progress }));
 });

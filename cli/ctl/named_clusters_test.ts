@@ -1,35 +1,49 @@
+// `ctl --cluster NAME` takes its connection settings from the section [NAME] of the user's ctl.conf.
+
 import { assertEquals } from "@std/assert";
 import { runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
+import { EXIT } from "../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const FILE = "/home/dba/.config/pgraft/ctl.conf";
-const ARGS = ["ctl", "--cluster", "prod", "failover", "pause"];
+const HOME = "/home/dba";
+const CTL_CONF = `${HOME}/.config/pgraft/ctl.conf`;
+const COMMAND_FOR_PROD = ["ctl", "--cluster", "prod", "failover", "pause"];
 
-Deno.test("--cluster overrides the address and the token file of the environment", async () => {
+/** Returns the error that a command for the cluster "prod" prints with this ctl.conf. */
+async function errorWith(ctlConf: string): Promise<string> {
+  const { err } = await runMain(COMMAND_FOR_PROD, { env: { HOME }, files: { [CTL_CONF]: ctlConf } });
+  return err;
+}
+
+Deno.test("--cluster overrides the connection settings of the environment", async () => {
   await using prod = startFakeNode(() => Response.json({}));
   await using other = startFakeNode(() => Response.json({}));
-  const { code } = await runMain(ARGS, {
-    env: { HOME: "/home/dba", PGRAFT_API: other.api, PGRAFT_TOKEN_FILE: "/other.token" },
-    files: { [FILE]: `[test]\napi = ${other.api}\n[prod]\napi = ${prod.api}\n` },
+
+  const { code } = await runMain(COMMAND_FOR_PROD, {
+    // The token file does not exist, so the command would fail if it used it.
+    env: { HOME, PGRAFT_API: other.api, PGRAFT_TOKEN_FILE: "/other.token" },
+    files: { [CTL_CONF]: `[test]\napi = ${other.api}\n[prod]\napi = ${prod.api}\n` },
   });
 
-  assertEquals([code, prod.seen.length, other.seen.length], [0, 1, 0]);
+  assertEquals(code, EXIT.ok);
+  assertEquals(prod.seen.length, 1);
+  assertEquals(other.seen.length, 0);
 });
 
-Deno.test("--cluster reports errors in ctl.conf", async (t) => {
-  const cases = [
-    "[test]\napi = a",
-    "[prod]\napi = a\ntoken = x",
-    "[prod]\napi = a:b",
-    "[prod]\napi = a\nca_file = ca.crt",
-  ];
-  const messages: Record<string, string> = {};
+Deno.test("--cluster reports a cluster that ctl.conf does not have", async (t) => {
+  await assertWording(t, await errorWith("[test]\napi = a"));
+});
 
-  for (const text of cases) {
-    messages[text] = (await runMain(ARGS, { env: { HOME: "/home/dba" }, files: { [FILE]: text } })).err;
-  }
+Deno.test("--cluster reports an unknown setting", async (t) => {
+  await assertWording(t, await errorWith("[prod]\napi = a\ntoken = x"));
+});
 
-  await assertWording(t, messages);
+Deno.test("--cluster reports an invalid address", async (t) => {
+  await assertWording(t, await errorWith("[prod]\napi = a:b"));
+});
+
+Deno.test("--cluster reports a missing file, with its path relative to ctl.conf resolved", async (t) => {
+  await assertWording(t, await errorWith("[prod]\napi = a\nca_file = ca.crt"));
 });

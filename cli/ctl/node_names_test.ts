@@ -1,57 +1,74 @@
+// The API identifies nodes by ID, but users know them by name. ctl translates in both directions.
+
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { NAMES_HEADER } from "../../server/platform/http/contract.ts";
 import type { FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
+import { EXIT } from "../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
 const NODES = [{ id: 1, name: "node1" }, { id: 2, name: "twin" }, { id: 3, name: "twin" }];
 
-/** A fake node that lists `NODES`, and accepts every other request. */
-const NODE: FakeResponder = ({ method, path }) =>
-  Response.json(
-    method === "GET" && path === "/v1/nodes"
-      ? { nodes: NODES }
-      : { members: [{ id: 1, kind: "database", role: "standby" }] },
-  );
+/** A fake node that lists `NODES`. Its response to any other request passes for a cluster in which 1 is a standby. */
+const NODE: FakeResponder = ({ method, path }) => {
+  if (method === "GET" && path === "/v1/nodes") return Response.json({ nodes: NODES });
+  return Response.json({ members: [{ id: 1, kind: "database", role: "standby" }] });
+};
 
-const cases: Array<[string[], string, unknown]> = [
-  [["switchover", "--yes", "node1"], "POST /v1/switchover", { target: 1 }],
-  [["failover", "node1", "--yes"], "POST /v1/failover", { target: 1 }],
-  [["raft", "transfer", "node1"], "POST /v1/transfer", { target: 1 }],
-  [["node", "remove", "node1", "--yes"], "DELETE /v1/nodes/1", null],
-  [["maintenance", "node1", "on"], "PUT /v1/nodes/1/maintenance", { maintenance: true }],
-  [["node", "tags", "3", "cascade_from=node1"], "PUT /v1/nodes/3/tags", { cascade_from: 1 }],
+const REQUESTS = [
+  { line: "switchover --yes node1", route: "POST /v1/switchover", body: { target: 1 } },
+  { line: "failover node1 --yes", route: "POST /v1/failover", body: { target: 1 } },
+  { line: "raft transfer node1", route: "POST /v1/transfer", body: { target: 1 } },
+  { line: "node remove node1 --yes", route: "DELETE /v1/nodes/1", body: null },
+  { line: "maintenance node1 on", route: "PUT /v1/nodes/1/maintenance", body: { maintenance: true } },
+  { line: "node tags 3 cascade_from=node1", route: "PUT /v1/nodes/3/tags", body: { cascade_from: 1 } },
 ];
 
-for (const [line, route, body] of cases) {
-  Deno.test(`ctl ${line.join(" ")} resolves the name node1 to its ID`, async () => {
-    const { code, err, seen } = await ctl(line, NODE);
-    const change = seen.find(({ method }) => method !== "GET");
+for (const { line, route, body } of REQUESTS) {
+  Deno.test(`ctl ${line} resolves the name to its ID`, async () => {
+    const { code, err, seen } = await ctl(line.split(" "), NODE);
 
-    assertEquals([code, err], [0, ""]);
+    assertEquals(code, EXIT.ok);
+    assertEquals(err, "");
+    const change = seen.find(({ method }) => method !== "GET");
     assertEquals(`${change?.method} ${change?.path}`, route);
     assertEquals(change?.body, body);
   });
 }
 
-Deno.test("ctl rejects an unknown or ambiguous node name, and lists the known names", async (t) => {
-  for (const name of ["node9", "twin"]) {
-    const { code, err, seen } = await ctl(["switchover", "--yes", name], NODE);
+Deno.test("ctl rejects an unknown node name", async (t) => {
+  const { code, err, seen } = await ctl(["switchover", "--yes", "node9"], NODE);
 
-    assertEquals([code, seen.length], [1, 1]);
-    await assertWording(t, err);
-  }
+  assertEquals(code, EXIT.failure);
+  assertEquals(seen.map(({ path }) => path), ["/v1/nodes"]);
+  await assertWording(t, err);
 });
 
-Deno.test("ctl replaces node IDs with names in its messages, but not in the user's own text", async (t) => {
-  const named: FakeResponder = () =>
-    Response.json({ leader_id: 5, term: 1, name: "node 5" }, { headers: { [NAMES_HEADER]: '[[5,"node2"]]' } });
-  const transfer = await ctl(["raft", "transfer"], named);
-  const create = await ctl(["database", "create", "node 5"], named);
+Deno.test("ctl rejects a name that two nodes have", async (t) => {
+  const { code, err, seen } = await ctl(["switchover", "--yes", "twin"], NODE);
 
-  assertStringIncludes(transfer.out, "node2");
-  assertStringIncludes(create.out, "node 5");
-  await assertWording(t, transfer.out + create.out);
+  assertEquals(code, EXIT.failure);
+  assertEquals(seen.map(({ path }) => path), ["/v1/nodes"]);
+  await assertWording(t, err);
+});
+
+/** A node that responds with `body`, and with a header that says that node 5 is named "node2". */
+function nodeNaming5(body: object): FakeResponder {
+  return () => Response.json(body, { headers: { [NAMES_HEADER]: JSON.stringify([[5, "node2"]]) } });
+}
+
+Deno.test("ctl replaces a node ID with its name in a message", async (t) => {
+  const { out } = await ctl(["raft", "transfer"], nodeNaming5({ leader_id: 5, term: 1 }));
+
+  assertStringIncludes(out, "node2");
+  await assertWording(t, out);
+});
+
+Deno.test("ctl leaves the user's own text alone, even if it looks like a node ID", async (t) => {
+  const { out } = await ctl(["database", "create", "node 5"], nodeNaming5({ name: "node 5" }));
+
+  assertStringIncludes(out, "node 5");
+  await assertWording(t, out);
 });

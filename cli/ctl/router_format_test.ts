@@ -1,4 +1,10 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+// How ctl shows routers, against a fake node. A router is the proxy that forwards client sessions to PostgreSQL. Each
+// node has one, and standalone routers on other hosts connect to the cluster with an API token.
+//
+// `routerIn(STATE)` is a standalone router whose self-test is in that state. By default it has the token "web", and the
+// same version as the node, 0.10.0.
+
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { STATUS_RESPONSE } from "../../server/platform/http/schemas.ts";
 import type { RoutersJson } from "../../server/status/router_schemas.ts";
 import { CLUSTER_RESPONSE, NODES_RESPONSE } from "../../server/status/schemas.ts";
@@ -7,17 +13,18 @@ import { ctl, type CtlTestResult, fakeRoutes } from "../../tests/kits/cli/ctl_ki
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { routerIn, routersWith } from "../../tests/kits/server/router_poll_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
+import { EXIT } from "../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const ROUTERS = routersWith(
-  routerIn("failing", { token: "shop", address: "10.0.0.5" }),
-  routerIn("unknown", { address: "10.0.0.6", version: null, sessions: null }),
-  routerIn("passing", { address: "10.0.0.7", version: "0.9.0", lost_ms: 180_000 }),
-  routerIn("passing", { address: "10.0.0.8", version: "0.9.0" }),
-  routerIn("passing"),
-);
+const FAILING = routerIn("failing", { address: "10.0.0.5", token: "shop" });
+const UNKNOWN = routerIn("unknown", { address: "10.0.0.6", version: null, sessions: null });
+const OUT_OF_CONTACT = routerIn("passing", { address: "10.0.0.7", version: "0.9.0", lost_ms: 180_000 });
+const OUTDATED = routerIn("passing", { address: "10.0.0.8", version: "0.9.0" });
+const HEALTHY = routerIn("passing", { address: "10.0.0.9" });
+const ROUTERS = routersWith(FAILING, UNKNOWN, OUT_OF_CONTACT, OUTDATED, HEALTHY);
 
+/** A cluster of one node, with the tokens "web" and "ci". An older node does not report `routers`. */
 function clusterWith(routers: RoutersJson | undefined): FakeResponder {
   const members = [{ id: 1, name: "node1", kind: "database", role: "primary", state: "running" }];
   return fakeRoutes({
@@ -35,53 +42,70 @@ function hasRevoked({ seen }: CtlTestResult): boolean {
   return seen.some(({ method }) => method === "DELETE");
 }
 
-Deno.test("status lists the standalone routers, and a node's router whose test does not pass", async (t) => {
-  const nodes = [{ id: 1, self_test: routerIn("intermittent").self_test }];
+Deno.test("status shows the self-tests of the standalone routers, and of a node's if it does not pass", async (t) => {
+  const routerOfNode = { id: 1, self_test: routerIn("intermittent").self_test };
 
-  const { out } = await ctl(["status"], clusterWith({ ...ROUTERS, nodes }));
+  const { out } = await ctl(["status"], clusterWith({ ...ROUTERS, nodes: [routerOfNode] }));
 
   await assertWording(t, out);
 });
 
-Deno.test("status summarizes many routers, and lists all of them with --wide", async (t) => {
-  const many = Array.from({ length: 40 }, (_, index) => routerIn("passing", { address: `10.0.1.${index}` }));
-  const cluster = clusterWith(routersWith(routerIn("failing", { token: "shop" }), ...many));
+const MANY_ROUTERS = routersWith(
+  routerIn("failing", { token: "shop" }),
+  ...Array.from({ length: 40 }, (_, index) => routerIn("passing", { address: `10.0.1.${index}` })),
+);
 
-  const short = await ctl(["status"], cluster);
-  const wide = await ctl(["status", "--wide"], cluster);
+Deno.test("status summarizes many routers", async (t) => {
+  const { out } = await ctl(["status"], clusterWith(MANY_ROUTERS));
 
-  await assertWording(t, short.out);
-  assertEquals(wide.out.match(/^10\.0\./gm)?.length, 41);
+  await assertWording(t, out);
 });
 
-Deno.test("token revoke names the routers that use the token, and needs a confirmation", async (t) => {
-  const refused = await ctl(["token", "revoke", "web"], clusterWith(ROUTERS));
-  const confirmed = await ctl(["token", "revoke", "web", "--yes"], clusterWith(ROUTERS));
+Deno.test("status --wide lists all of many routers", async () => {
+  const { out } = await ctl(["status", "--wide"], clusterWith(MANY_ROUTERS));
 
-  assertEquals([refused.code, hasRevoked(refused), confirmed.code, hasRevoked(confirmed)], [2, false, 0, true]);
-  await assertWording(t, refused.err);
+  const routerRows = out.split("\n").filter((line) => line.startsWith("10.0."));
+  assertEquals(routerRows.length, MANY_ROUTERS.standalone.length);
+});
+
+Deno.test("token revoke needs a confirmation for a token that routers use", async (t) => {
+  const result = await ctl(["token", "revoke", "web"], clusterWith(ROUTERS));
+
+  assertEquals(result.code, EXIT.usage);
+  assert(!hasRevoked(result));
+  await assertWording(t, result.err);
+});
+
+Deno.test("token revoke --yes revokes a token that routers use", async () => {
+  const result = await ctl(["token", "revoke", "web", "--yes"], clusterWith(ROUTERS));
+
+  assertEquals(result.code, EXIT.ok);
+  assert(hasRevoked(result));
 });
 
 Deno.test("token revoke does not ask about a token that no router uses", async () => {
-  assertEquals(hasRevoked(await ctl(["token", "revoke", "ci"], clusterWith(ROUTERS))), true);
+  const result = await ctl(["token", "revoke", "ci"], clusterWith(ROUTERS));
+
+  assert(hasRevoked(result));
 });
 
-Deno.test("a dry run of token revoke lists the routers and revokes nothing", async () => {
+Deno.test("token revoke --dry-run only lists the routers, even with --yes", async () => {
   const result = await ctl(["token", "revoke", "web", "--dry-run", "--yes"], clusterWith(ROUTERS));
 
-  assertEquals([result.code, hasRevoked(result)], [0, false]);
-  assertStringIncludes(result.out, "10.0.0.8");
+  assertEquals(result.code, EXIT.ok);
+  assert(!hasRevoked(result));
+  assertStringIncludes(result.out, OUTDATED.address);
 });
 
-Deno.test("a dry run of token revoke does not call a token unused if the node is too old to know", async (t) => {
+Deno.test("token revoke --dry-run does not call a token unused if the node is too old to know", async (t) => {
   const { out } = await ctl(["token", "revoke", "web", "--dry-run"], clusterWith(undefined));
 
   await assertWording(t, out);
 });
 
-Deno.test("upgrade --check lists the routers that are older than a node, and does not wait for them", async (t) => {
+Deno.test("upgrade --check lists outdated routers without waiting for them", async (t) => {
   const { code, out } = await ctl(["upgrade", "--check"], clusterWith(ROUTERS));
 
-  assertEquals(code, 0);
+  assertEquals(code, EXIT.ok);
   await assertWording(t, out);
 });

@@ -1,6 +1,9 @@
-import { assertEquals, assertThrows } from "@std/assert";
+// `ctl config apply` makes a cluster match a YAML file, the manifest. `settingsToSend()` returns the changes to the
+// configuration that this takes, in which null resets a setting.
+
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { UPGRADE_API } from "../../../server/upgrade/schemas.ts";
-import { fakeProblem } from "../../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { factsWith } from "../../../tests/kits/server/facts_kit.ts";
@@ -10,109 +13,146 @@ import { parseManifest, settingsToSend } from "./manifest.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-/** The parameter in which `config apply` records the settings that it manages. */
-const APPLIED = "pgraft_apply.parameters";
+/** The parameter in which `config apply` records the names of the settings that came from the manifest. */
+const MANAGED = "pgraft_apply.parameters";
+
+/** The cluster's configuration. An earlier manifest has set everything but `jit`, which was set by hand. */
 const CONFIG = {
   cluster: { synchronous_mode: "strict", "router.max_lag": "4MB" },
-  parameters: { work_mem: "8MB", jit: "off", [APPLIED]: "router.max_lag synchronous_mode work_mem" },
+  parameters: { work_mem: "8MB", jit: "off", [MANAGED]: "router.max_lag synchronous_mode work_mem" },
   hba: [{ name: "office", rule: "host all all all reject" }],
 };
 
-for (
-  const [behavior, file, sent] of [
-    ["a section that the file omits is unchanged", "{}", {}],
-    ["a parameter removed from the file is reset, but one set by hand is kept", "parameters: {}", {
-      "router.max_lag": null,
-      work_mem: null,
-      [APPLIED]: null,
-    }],
-    ["parameter names are recorded in lower case", "parameters: { TimeZone: UTC, work_mem: 64 }", {
-      "router.max_lag": null,
-      work_mem: "64",
-      timezone: "UTC",
-      [APPLIED]: "timezone work_mem",
-    }],
-    ["the file's HBA rules replace all others", "hba: [a, b]", {
-      "hba.office": null,
-      "hba.applied_1": "a",
-      "hba.applied_2": "b",
-      hba_order: "applied_1,applied_2",
-    }],
-  ] as const
-) {
-  Deno.test(`ctl config apply: ${behavior}`, () =>
-    assertEquals<unknown>(Object.fromEntries(settingsToSend(CONFIG, parseManifest(file))), sent));
+function changesFor(manifest: string): Record<string, unknown> {
+  return Object.fromEntries(settingsToSend(CONFIG, parseManifest(manifest)));
 }
 
-Deno.test("ctl config apply keeps backup encryption and retention when they are removed from the file", () => {
-  const cluster = { "backup.encrypt": "true", "backup.keep_for": "90d" };
-  const config = { ...CONFIG, cluster, parameters: { [APPLIED]: Object.keys(cluster).join(" ") } };
-
-  assertEquals(settingsToSend(config, parseManifest("parameters: {}")), [[APPLIED, null]]);
+Deno.test("settingsToSend() leaves a section alone that the manifest omits", () => {
+  assertEquals(changesFor("{}"), {});
 });
 
-for (
-  const file of [
-    "",
-    "a: [",
-    "node: [a]",
-    "nodes: []",
-    "hba: []",
-    "upgrade_to: 18.1",
-    "users: { a: { password: b } }",
-    "parameters: { a: [1] }",
-  ]
-) {
-  Deno.test(`ctl config apply refuses the file "${file}"`, async (t) => {
-    await assertWording(t, assertThrows(() => parseManifest(file), CommandFailure).message);
-  });
-}
+Deno.test("settingsToSend() resets the settings that were removed from the manifest, but not one set by hand", () => {
+  // synchronous_mode stays too, because it cannot be unset.
+  assertEquals(changesFor("parameters: {}"), { "router.max_lag": null, work_mem: null, [MANAGED]: null });
+});
 
-const UPGRADES: [behavior: string, version: string, previousStage: string | null, posts: number, code: number][] = [
-  ["upgrades an older cluster", "17.10", null, 1, 0],
-  ["retries a failed upgrade", "17.10", "failed", 1, 0],
-  ["follows an upgrade that an earlier run began", "17.10", "preparing", 0, 0],
-  ["leaves a cluster of that version alone", "18.6", "open", 0, 0],
-  ["leaves a newer cluster alone", "19.1", null, 0, 0],
-  ["does not repeat an upgrade that was rolled back", "17.10", "rolled_back", 0, 1],
+Deno.test("settingsToSend() keeps backup encryption and retention when they are removed from the manifest", () => {
+  const config = {
+    ...CONFIG,
+    cluster: { "backup.encrypt": "true", "backup.keep_for": "90d" },
+    parameters: { [MANAGED]: "backup.encrypt backup.keep_for" },
+  };
+
+  assertEquals(settingsToSend(config, parseManifest("parameters: {}")), [[MANAGED, null]]);
+});
+
+Deno.test("settingsToSend() records parameter names in lower case", () => {
+  assertEquals(changesFor("parameters: { TimeZone: UTC, work_mem: 64 }"), {
+    "router.max_lag": null,
+    work_mem: "64",
+    timezone: "UTC",
+    [MANAGED]: "timezone work_mem",
+  });
+});
+
+Deno.test("settingsToSend() replaces all HBA rules with those of the manifest", () => {
+  assertEquals(changesFor("hba: [first rule, second rule]"), {
+    "hba.office": null,
+    "hba.applied_1": "first rule",
+    "hba.applied_2": "second rule",
+    hba_order: "applied_1,applied_2",
+  });
+});
+
+const INVALID_MANIFESTS = [
+  { name: "an empty file", manifest: "" },
+  { name: "malformed YAML", manifest: "a: [" },
+  { name: "an unknown key", manifest: "node: [a]" },
+  { name: "an empty list of nodes", manifest: "nodes: []" },
+  { name: "an empty list of HBA rules", manifest: "hba: []" },
+  { name: "a minor version in upgrade_to", manifest: "upgrade_to: 18.1" },
+  { name: "a password in plain text", manifest: "users: { a: { password: b } }" },
+  { name: "a list as a parameter's value", manifest: "parameters: { a: [1] }" },
 ];
 
-for (const [behavior, version, previousStage, posts, code] of UPGRADES) {
-  Deno.test(`ctl config apply with upgrade_to ${behavior}`, async () => {
-    const upgradeAt = (stage: string | null): object =>
-      sampleOf(UPGRADE_API["GET /v1/upgrade"].response, {
-        upgrade: stage && { number: 1, stage, from: 17, to: 18, dry_run: false, analyzed: true },
-      });
+for (const { name, manifest } of INVALID_MANIFESTS) {
+  Deno.test(`parseManifest() rejects ${name}`, async (t) => {
+    const error = assertThrows(() => parseManifest(manifest), CommandFailure);
 
-    // The first response shows the earlier upgrade, and later ones a completed upgrade.
-    const upgradeResponses = [upgradeAt(previousStage)];
-    const otherRoutes = fakeRoutes({ "GET /v1/cluster": { ...factsWith({ postgres: version }), findings: [] } });
-    const result = await ctl(
-      ["config", "apply", "-", "--yes"],
-      (request, count) =>
-        request.path === "/v1/upgrade"
-          ? Response.json(upgradeResponses.pop() ?? upgradeAt("open"))
-          : otherRoutes(request, count),
-      { input: "upgrade_to: 18" },
-    );
-
-    assertEquals(
-      [result.seen.filter(({ method }) => method === "POST").length, result.code],
-      [posts, code],
-      result.err,
-    );
+    await assertWording(t, error.message);
   });
 }
 
-Deno.test("ctl config apply removes the old primary even if a node other than the switchover target took over", async () => {
-  const cluster = { ...factsWith({}), findings: [] };
-  const [oldPrimary, target, other] = cluster.members;
-  const result = await ctl(["config", "apply", "-", "--yes"], ({ method }) => {
-    if (method === "GET") return Response.json(cluster);
-    if (method === "POST") cluster.primary = cluster.primary && { ...cluster.primary, id: other?.id ?? 0 };
-    return fakeProblem(409, "conflict");
-  }, { input: `nodes: [${target?.name}, ${other?.name}]` });
-  const changes = result.seen.filter(({ method }) => method !== "GET").map(({ path }) => path.split("?")[0]);
+/** Applies a manifest from standard input. */
+const APPLY = ["config", "apply", "-", "--yes"];
 
-  assertEquals(changes, ["/v1/switchover", `/v1/nodes/${oldPrimary?.id}`]);
+/** The stage of an upgrade that has succeeded: the new version accepts connections. */
+const UPGRADED = "open";
+
+/** The API's response for an upgrade from 17 to 18 at this stage, or for none. */
+function upgradeResponse(stage: string | null): Response {
+  const upgrade = stage && { number: 1, stage, from: 17, to: 18, dry_run: false, analyzed: true };
+  return Response.json(sampleOf(UPGRADE_API["GET /v1/upgrade"].response, { upgrade }));
+}
+
+/** Applies "upgrade_to: 18" to a cluster that runs `version`, and whose last upgrade, if any, is at `lastUpgrade`. */
+async function applyUpgradeTo18(
+  { version, lastUpgrade = null }: { version: string; lastUpgrade?: string | null },
+): Promise<{ code: number; upgradesStarted: number }> {
+  const otherRoutes = fakeRoutes({ "GET /v1/cluster": { ...factsWith({ postgres: version }), findings: [] } });
+  let stage = lastUpgrade;
+  const node: FakeResponder = (request, count) => {
+    if (request.path !== "/v1/upgrade") return otherRoutes(request, count);
+    const response = upgradeResponse(stage);
+    // Whichever upgrade the command starts or follows has succeeded by its next request.
+    stage = UPGRADED;
+    return response;
+  };
+
+  const { code, seen } = await ctl(APPLY, node, { input: "upgrade_to: 18" });
+  return { code, upgradesStarted: seen.filter(({ method }) => method === "POST").length };
+}
+
+Deno.test("config apply upgrades a cluster that is older than upgrade_to", async () => {
+  assertEquals(await applyUpgradeTo18({ version: "17.10" }), { code: 0, upgradesStarted: 1 });
+});
+
+Deno.test("config apply retries a failed upgrade", async () => {
+  assertEquals(await applyUpgradeTo18({ version: "17.10", lastUpgrade: "failed" }), { code: 0, upgradesStarted: 1 });
+});
+
+Deno.test("config apply follows an upgrade that an earlier run began", async () => {
+  assertEquals(await applyUpgradeTo18({ version: "17.10", lastUpgrade: "preparing" }), { code: 0, upgradesStarted: 0 });
+});
+
+Deno.test("config apply leaves a cluster alone that has reached upgrade_to", async () => {
+  assertEquals(await applyUpgradeTo18({ version: "18.6", lastUpgrade: UPGRADED }), { code: 0, upgradesStarted: 0 });
+});
+
+Deno.test("config apply leaves a cluster alone that is newer than upgrade_to", async () => {
+  assertEquals(await applyUpgradeTo18({ version: "19.1" }), { code: 0, upgradesStarted: 0 });
+});
+
+Deno.test("config apply fails instead of repeating an upgrade that was rolled back", async () => {
+  const result = await applyUpgradeTo18({ version: "17.10", lastUpgrade: "rolled_back" });
+
+  assertEquals(result, { code: 1, upgradesStarted: 0 });
+});
+
+Deno.test("config apply removes the old primary even if an unintended node took over", async () => {
+  const cluster = { ...factsWith({}), findings: [] };
+  const { primary, members: [oldPrimary, target, other] } = cluster;
+  assert(primary && oldPrimary && target && other);
+  const node: FakeResponder = ({ method, path }) => {
+    if (method === "GET") return Response.json(cluster);
+    // The switchover is reported as failed, because `other` has become the primary instead of `target`.
+    if (path === "/v1/switchover") cluster.primary = { ...primary, id: other.id };
+    return fakeProblem(409, "conflict");
+  };
+
+  const { seen } = await ctl(APPLY, node, { input: `nodes: [${target.name}, ${other.name}]` });
+
+  const changes = seen.filter(({ method }) => method !== "GET");
+  const routes = changes.map(({ method, path }) => `${method} ${path.replace(/\?.*/, "")}`);
+  assertEquals(routes, ["POST /v1/switchover", `DELETE /v1/nodes/${oldPrimary.id}`]);
 });

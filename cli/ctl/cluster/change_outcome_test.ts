@@ -1,30 +1,43 @@
+// `ctl raft change ID` looks up whether a change was applied after its request had timed out. It succeeds if the answer
+// is conclusive, even if the change was not applied.
+
 import { assertEquals } from "@std/assert";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const ANSWERS: [response: Record<string, string>, exitCode: number][] = [
-  [{ state: "unknown" }, 4],
-  [{ state: "committed" }, 0],
-  [{ state: "started" }, 4],
-  [{ state: "refused", reason: "It is taken" }, 0],
-  [{ state: "cancelled" }, 0],
-  [{ state: "expired" }, 4],
-];
+const CONCLUSIVE = [{ state: "committed" }, { state: "refused", reason: "It is taken" }, { state: "cancelled" }];
+const INCONCLUSIVE = [{ state: "unknown" }, { state: "started" }, { state: "expired" }];
 
-for (const [answer, expected] of ANSWERS) {
-  Deno.test(`raft change reports a change that is ${answer.state}`, async (t) => {
-    const { code, out } = await ctl(["raft", "change", "a/1"], fakeRoutes({ "GET /v1/changes/a%2F1": answer }));
-    assertEquals(code, expected);
+for (const change of CONCLUSIVE) {
+  Deno.test(`raft change succeeds for a change that is ${change.state}`, async (t) => {
+    const node = fakeRoutes({ "GET /v1/changes/a%2F1": change });
+
+    const { code, out } = await ctl(["raft", "change", "a/1"], node);
+
+    assertEquals(code, EXIT.ok);
+    await assertWording(t, out);
+  });
+}
+
+for (const change of INCONCLUSIVE) {
+  Deno.test(`raft change reports an unknown outcome for a change that is ${change.state}`, async (t) => {
+    const node = fakeRoutes({ "GET /v1/changes/a%2F1": change });
+
+    const { code, out } = await ctl(["raft", "change", "a/1"], node);
+
+    assertEquals(code, EXIT.unknown);
     await assertWording(t, out);
   });
 }
 
 Deno.test("raft change --cancel sends a DELETE for the change", async () => {
-  const { code, seen } = await ctl(
-    ["raft", "change", "a", "--cancel"],
-    fakeRoutes({ "DELETE /v1/changes/a": { state: "cancelled" } }),
-  );
-  assertEquals([code, seen.length], [0, 1]);
+  const node = fakeRoutes({ "DELETE /v1/changes/a": { state: "cancelled" } });
+
+  const { code, seen } = await ctl(["raft", "change", "a", "--cancel"], node);
+
+  assertEquals(code, EXIT.ok);
+  assertEquals(seen.map(({ method }) => method), ["DELETE"]);
 });

@@ -1,13 +1,18 @@
-// `ctl switchover`, `failover` and `history`, against a fake node. Exit codes: 1 is a failure, 2 a usage error, 4 an
-// unknown outcome, 130 Ctrl-C.
+// `ctl switchover`, `failover` and `history`, against a fake node. `seen` lists the requests that it has received.
+//
+// An epoch is the term of one primary. A synchronous rule says how many of which standbys must confirm a commit. A
+// failover that can't reach enough of them may lose commits, so it needs --allow-data-loss to override the rule.
 
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
+import { setTimeout } from "node:timers/promises";
 import { HISTORY_RESPONSE } from "../../../server/status/schemas.ts";
 import { freePort } from "../../../tests/kits/base/ports.ts";
 import {
+  type CliResult,
   fakeProblem,
   type FakeResponder,
   maskVolatile,
+  type RecordedRequest,
   runMain,
   startFakeNode,
 } from "../../../tests/kits/cli/cli_kit.ts";
@@ -15,12 +20,14 @@ import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
-
-const optionDefaultMessage = (value: string): string => `default ${value}`;
-const MENTIONS_DATA_LOSS = /may be lost/;
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+const MENTIONS_DATA_LOSS = /may be lost/;
+const SYNC_RULE = "node 1 needs 1 of 2, 3 (epoch 3)";
+
+/** The history's record of a switchover from node 1 to node 2. */
 const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   epoch: 4,
   kind: "switchover",
@@ -37,20 +44,24 @@ const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
 });
 const PRIMARY_CHANGE = { primary: 2, epoch: 4, record: RECORD };
 
+const PRIMARY = { node_id: 1, code: "primary", text: "node 1 is the primary" };
+const UNREACHABLE = { node_id: 2, code: "node_unreachable", text: "node 2 can't: its agent is gone" };
+const STANDBY = { node_id: 3, code: "standby", text: "node 3 stands by at 3/0/3000060" };
+
+/** The node's account of the cluster's state, which `failover status` prints. */
 const EXPLANATION = {
   phase: "running",
   epoch: 3,
   paused: false,
   mode: "quorum",
-  sync_rules: ["node 1 needs 1 of 2, 3 (epoch 3)"],
+  sync_rules: [SYNC_RULE],
   next_action: null,
   explanations: [{ node_id: null, code: "well", text: "Nothing is to be done" }],
-  nodes: [
-    { node_id: 1, code: "primary", text: "node 1 is the primary" },
-    { node_id: 2, code: "node_unreachable", text: "node 2 can't: its agent is gone" },
-    { node_id: 3, code: "standby", text: "node 3 stands by at 3/0/3000060" },
-  ],
+  nodes: [PRIMARY, UNREACHABLE, STANDBY],
 };
+
+/** What the node's dry run of a failover says about the WAL archive. */
+const ARCHIVE_WARNING = "The archive has more";
 
 const NODE = fakeRoutes({
   "GET /v1/explain": EXPLANATION,
@@ -58,260 +69,330 @@ const NODE = fakeRoutes({
   "GET /v1/cluster": { primary: { id: 1 } },
   "POST /v1/switchover": PRIMARY_CHANGE,
   "POST /v1/failover": PRIMARY_CHANGE,
-  "POST /v1/dry-run": { nodes: [1], archive: "The archive has more" },
+  "POST /v1/dry-run": { nodes: [1], archive: ARCHIVE_WARNING },
 });
 
-const requests: Array<[string[], string, unknown]> = [
-  [["switchover", "--yes"], "POST /v1/switchover", {}],
-  [["switchover", "--yes", "2"], "POST /v1/switchover", { target: 2 }],
-  [["cluster", "switchover", "--yes", "2"], "POST /v1/switchover", { target: 2 }],
-  [["failover", "--yes"], "POST /v1/failover", {}],
-  [["failover", "2", "-y"], "POST /v1/failover", { target: 2 }],
-  [["failover", "2", "--allow-data-loss", "--yes"], "POST /v1/failover", { target: 2, allow_data_loss: true }],
+/** Answers reads as `NODE` does, and a request for a change with `respond`. */
+function nodeAnsweringChangeWith(respond: FakeResponder): FakeResponder {
+  return (request, count) => request.method === "GET" ? NODE(request, count) : respond(request, count);
+}
+
+/** Returns the requests other than reads. */
+function changesIn(seen: readonly RecordedRequest[]): { route: string; body: unknown }[] {
+  return seen.filter(({ method }) => method !== "GET").map(({ method, path, body }) => ({
+    route: `${method} ${path}`,
+    body,
+  }));
+}
+
+const REQUESTS = [
+  { line: "switchover --yes", route: "POST /v1/switchover", body: {} },
+  { line: "switchover --yes 2", route: "POST /v1/switchover", body: { target: 2 } },
+  { line: "cluster switchover --yes 2", route: "POST /v1/switchover", body: { target: 2 } },
+  { line: "failover --yes", route: "POST /v1/failover", body: {} },
+  { line: "failover 2 -y", route: "POST /v1/failover", body: { target: 2 } },
 ];
 
-for (const [args, route, body] of requests) {
-  Deno.test(`ctl ${args.join(" ")} sends ${route} once, and reports the result`, async (t) => {
-    const { code, out, err, seen } = await ctl(args, NODE);
-    const changes = seen.filter(({ method }) => method !== "GET");
+for (const { line, route, body } of REQUESTS) {
+  Deno.test(`ctl ${line} requests one change of primary`, async (t) => {
+    const { code, out, err, seen } = await ctl(line.split(" "), NODE);
 
-    assertEquals(code, 0);
+    assertEquals(changesIn(seen), [{ route, body }]);
+    assertEquals(code, EXIT.ok);
+    assertEquals(err, "");
     await assertWording(t, out);
-    if (args.includes("--allow-data-loss")) await assertWording(t, err);
-    else assertEquals(err, "");
-    assertEquals(changes.map(({ method, path }) => `${method} ${path}`), [route]);
-    assertEquals(changes[0]?.body, body);
   });
 }
 
+Deno.test("switchover --json prints the API's response", async () => {
+  const { out } = await ctl(["switchover", "--yes", "--json"], NODE);
+
+  assertEquals(JSON.parse(out), PRIMARY_CHANGE);
+});
+
+// Confirmation. `typed` is the user's answer to the prompt. Without it, there is no terminal.
+
+Deno.test("switchover without a terminal needs --yes", async () => {
+  const { code } = await ctl(["switchover"], NODE);
+
+  assertEquals(code, EXIT.usage);
+});
+
 Deno.test("a confirmed switchover applies only to the primary that the prompt named", async (t) => {
-  assertEquals((await ctl(["switchover"], NODE)).code, 2);
   const { err, seen } = await ctl(["switchover"], NODE, { typed: "y" });
+
   await assertWording(t, err);
   assertEquals(seen.at(-1)?.body, { from: 1 });
 });
 
-Deno.test("switchover --json prints the API's response", async () => {
-  const { out } = await ctl(["switchover", "--yes", "--json"], NODE);
-  assertEquals(JSON.parse(out), PRIMARY_CHANGE);
-});
-
-Deno.test("failover --allow-data-loss lists the synchronous rules that it overrode", async (t) => {
-  const record = { ...RECORD, overridden_sync_rules: EXPLANATION.sync_rules };
-  const { out } = await ctl(
-    ["failover", "--allow-data-loss", "--yes"],
-    fakeRoutes({ "GET /v1/explain": EXPLANATION, "POST /v1/failover": { ...PRIMARY_CHANGE, record } }),
-  );
-
-  assertStringIncludes(out, "node 1 needs 1 of 2, 3 (epoch 3)");
-  await assertWording(t, out);
-});
-
-const CONFIRMATIONS: Array<[typed: string, exitCode: number, changes: number]> = [
-  ["y\n", 0, 1],
-  ["YES\n", 0, 1],
-  ["n\n", 1, 0],
-  ["\n", 1, 0],
-  ["yesterday\n", 1, 0],
-];
-
-for (const [typed, exitCode, changes] of CONFIRMATIONS) {
-  Deno.test(`failover prompts, and takes ${JSON.stringify(typed)} for ${exitCode === 0 ? "yes" : "no"}`, async (t) => {
-    const { code, err, seen } = await ctl(["failover"], NODE, { typed });
-
-    assertEquals(code, exitCode);
-    assertEquals(seen.filter(({ method }) => method === "POST").length, changes);
-    await assertWording(t, err);
-    assertStringIncludes(err, "node 2 can't: its agent is gone");
-    assertNotMatch(err, MENTIONS_DATA_LOSS);
-  });
-}
-
-Deno.test("failover --allow-data-loss shows the rules before it asks", async (t) => {
-  const { err } = await ctl(["failover", "--allow-data-loss"], NODE, { typed: "no\n" });
-  assertMatch(err, MENTIONS_DATA_LOSS);
-  assertStringIncludes(err, "The archive has more");
-  assertStringIncludes(err, "  node 1 needs 1 of 2, 3 (epoch 3)");
-  await assertWording(t, err);
-});
-
-Deno.test("failover without a terminal needs --yes, and says what would happen", async (t) => {
+Deno.test("failover without a terminal needs --yes", async (t) => {
   const { code, err, seen } = await ctl(["failover"], NODE);
 
-  assertEquals(code, 2);
-  assertEquals(seen.filter(({ method }) => method === "POST"), []);
+  assertEquals(code, EXIT.usage);
+  assertEquals(changesIn(seen), []);
   assertStringIncludes(err, "--yes");
   await assertWording(t, err);
 });
 
-Deno.test("failover that could lose commits names the nodes and the rules", async (t) => {
-  const refusal = fakeProblem(409, "conflict", {
-    detail: "Acknowledged commits could be lost",
-    missing: [1, 2],
-    rules: EXPLANATION.sync_rules,
-  });
-  const { code, err } = await ctl(
-    ["failover", "--yes"],
-    fakeRoutes({ "GET /v1/explain": EXPLANATION, "POST /v1/failover": refusal }),
-  );
+for (const answer of ["y", "YES"]) {
+  Deno.test(`failover proceeds on the answer "${answer}"`, async (t) => {
+    const { code, err, seen } = await ctl(["failover"], NODE, { typed: `${answer}\n` });
 
-  assertEquals(code, 1);
-  assertStringIncludes(err, "Acknowledged commits could be lost");
+    assertEquals(code, EXIT.ok);
+    assertEquals(changesIn(seen).length, 1);
+    await assertWording(t, err);
+  });
+}
+
+for (const answer of ["n", "", "yesterday"]) {
+  Deno.test(`failover is canceled by the answer "${answer}"`, async (t) => {
+    const { code, err, seen } = await ctl(["failover"], NODE, { typed: `${answer}\n` });
+
+    assertEquals(code, EXIT.failure);
+    assertEquals(changesIn(seen), []);
+    await assertWording(t, err);
+  });
+}
+
+Deno.test("the prompt of failover names a node that can't take over", async () => {
+  const { err } = await ctl(["failover"], NODE, { typed: "n\n" });
+
+  assertStringIncludes(err, UNREACHABLE.text);
+});
+
+// Data loss
+
+Deno.test("the prompt of an ordinary failover does not warn of data loss", async () => {
+  const { err } = await ctl(["failover"], NODE, { typed: "n\n" });
+
+  assertNotMatch(err, MENTIONS_DATA_LOSS);
+});
+
+Deno.test("the prompt of failover --allow-data-loss says what is at risk", async (t) => {
+  const { err } = await ctl(["failover", "--allow-data-loss"], NODE, { typed: "no\n" });
+
+  assertMatch(err, MENTIONS_DATA_LOSS);
+  assertStringIncludes(err, ARCHIVE_WARNING);
+  assertStringIncludes(err, `  ${SYNC_RULE}`);
+  await assertWording(t, err);
+});
+
+Deno.test("failover --allow-data-loss passes the permission on to the node", async (t) => {
+  const { code, out, seen } = await ctl(["failover", "2", "--allow-data-loss", "--yes"], NODE);
+
+  assertEquals(changesIn(seen), [{ route: "POST /v1/failover", body: { target: 2, allow_data_loss: true } }]);
+  assertEquals(code, EXIT.ok);
+  await assertWording(t, out);
+});
+
+Deno.test("failover --allow-data-loss warns to power off the old primary, even with --yes", async (t) => {
+  const { err } = await ctl(["failover", "2", "--allow-data-loss", "--yes"], NODE);
+
+  await assertWording(t, err);
+});
+
+Deno.test("failover --allow-data-loss lists the synchronous rules that it overrode", async (t) => {
+  const record = { ...RECORD, overridden_sync_rules: [SYNC_RULE] };
+  const node = fakeRoutes({ "GET /v1/explain": EXPLANATION, "POST /v1/failover": { ...PRIMARY_CHANGE, record } });
+
+  const { out } = await ctl(["failover", "--allow-data-loss", "--yes"], node);
+
+  assertStringIncludes(out, SYNC_RULE);
+  await assertWording(t, out);
+});
+
+Deno.test("failover names the nodes and the rules when it is refused because commits could be lost", async (t) => {
+  const detail = "Acknowledged commits could be lost";
+  const refusal = fakeProblem(409, "conflict", { detail, missing: [1, 2], rules: [SYNC_RULE] });
+  const node = fakeRoutes({ "GET /v1/explain": EXPLANATION, "POST /v1/failover": refusal });
+
+  const { code, err } = await ctl(["failover", "--yes"], node);
+
+  assertEquals(code, EXIT.failure);
+  assertStringIncludes(err, detail);
   await assertWording(t, maskVolatile(err));
 });
 
-for (const verb of ["switchover", "failover"]) {
-  Deno.test(`${verb} reports an unknown outcome when its connection breaks`, async () => {
-    const answer: FakeResponder = (seen, count) =>
-      seen.method === "GET" ? NODE(seen, count) : new Response(new ReadableStream({ start: (c) => c.error("cut") }));
-    const { code, err, seen } = await ctl([verb, "--yes"], answer);
+// Interruptions and timeouts
 
-    assertEquals(code, 4);
-    assertEquals(seen.filter(({ method }) => method === "POST").length, 1);
+for (const command of ["switchover", "failover"]) {
+  Deno.test(`${command} reports an unknown outcome when its connection breaks`, async () => {
+    const node = nodeAnsweringChangeWith(() => {
+      const brokenBody = new ReadableStream({ start: (controller) => controller.error("cut") });
+      return new Response(brokenBody);
+    });
+
+    const { code, err, seen } = await ctl([command, "--yes"], node);
+
+    assertEquals(code, EXIT.unknown);
+    assertEquals(changesIn(seen).length, 1);
     assertMatch(err, COMMAND_LINE.outcomeUnknown);
     assertStringIncludes(err, "pgraft ctl history");
   });
 }
 
-Deno.test("an interrupted switchover points to ctl history", async (t) => {
-  const { code, err } = await interruptedSwitchover();
-
-  assertEquals(code, 130);
-  await assertWording(t, maskVolatile(err));
-  assertStringIncludes(err, "pgraft ctl history");
-});
-
 /** Runs a switchover, and presses Ctrl-C while the node is handling the request. */
-async function interruptedSwitchover(): Promise<{ readonly code: number; readonly err: string }> {
-  const terminal: { interrupt: () => void } = { interrupt: () => {} };
-  const { promise, resolve } = Promise.withResolvers<Response>();
-  const answer: FakeResponder = (seen, count) => {
-    if (seen.method === "GET") return NODE(seen, count);
-    terminal.interrupt();
-    return promise;
-  };
-  await using node = startFakeNode(answer);
+async function interruptSwitchover(): Promise<CliResult> {
+  let pressCtrlC = (): void => {};
+  const response = Promise.withResolvers<Response>();
+  await using node = startFakeNode(nodeAnsweringChangeWith(() => {
+    pressCtrlC();
+    return response.promise;
+  }));
+
   const result = await runMain(["ctl", "--api", node.api, "switchover", "--yes"], {
-    onListen: (interrupt) => {
-      terminal.interrupt = interrupt;
-    },
+    onListen: (interrupt) => pressCtrlC = interrupt,
   });
-  resolve(Response.json({}));
+
+  // The node can't shut down while a request is unanswered.
+  response.resolve(Response.json({}));
   return result;
 }
 
+Deno.test("an interrupted switchover points to ctl history", async (t) => {
+  const { code, err } = await interruptSwitchover();
+
+  assertEquals(code, EXIT.interrupted);
+  assertStringIncludes(err, "pgraft ctl history");
+  await assertWording(t, maskVolatile(err));
+});
+
 Deno.test("switchover gives its whole timeout to the node that responds", async () => {
-  const { promise, resolve } = Promise.withResolvers<void>();
-  await using node = startFakeNode(async (seen, count) => {
-    // Longer than a twentieth of the time, which is what one of twenty addresses would get.
-    if (seen.method === "POST") await promise;
-    return NODE(seen, count);
-  });
-  const timer = setTimeout(resolve, 600);
-  const dead = Array.from({ length: 19 }, () => `127.0.0.1:${freePort()}`);
-  const api = dead.toSpliced(1, 0, node.api).join();
-  const { code, err } = await runMain(["ctl", "--api", api, "switchover", "--yes", "--timeout", "10s"]);
-  clearTimeout(timer);
+  // An even share of 10 s among 20 addresses would be 500 ms, and this node takes longer.
+  await using node = startFakeNode(nodeAnsweringChangeWith(() => setTimeout(600, Response.json(PRIMARY_CHANGE))));
+  const [firstClosed, ...otherClosed] = Array.from({ length: 19 }, () => `127.0.0.1:${freePort()}`);
+  const addresses = [firstClosed, node.api, ...otherClosed].join(",");
 
-  assertEquals([code, err], [0, ""]);
+  const { code, err } = await runMain(["ctl", "--api", addresses, "switchover", "--yes", "--timeout", "10s"]);
+
+  assertEquals(err, "");
+  assertEquals(code, EXIT.ok);
 });
 
-Deno.test("help of switchover and failover shows one timeout, longer than a node takes", async () => {
-  for (const [verb, timeout] of Object.entries({ switchover: "5min", failover: "75s" })) {
-    const { out } = await runMain(["ctl", verb, "--help"]);
+for (const [command, timeout] of Object.entries({ switchover: "5min", failover: "75s" })) {
+  Deno.test(`${command} --help shows its own default timeout in place of the general one`, async () => {
+    const { out } = await runMain(["ctl", command, "--help"]);
+
     assertEquals(out.match(/--timeout TIME/g)?.length, 1);
-    assertStringIncludes(out, optionDefaultMessage(timeout));
-  }
-});
+    assertStringIncludes(out, `default ${timeout}`);
+  });
+}
+
+// ctl history
+
+function nodeWithHistory(...history: object[]): FakeResponder {
+  return fakeRoutes({ "GET /v1/failover/history": { history } });
+}
 
 Deno.test("history shows the changes as an aligned table", async (t) => {
   const { code, out } = await ctl(["history", "--wide"], NODE);
 
-  assertEquals(code, 0);
+  assertEquals(code, EXIT.ok);
   await assertWording(t, out);
 });
 
-Deno.test("history shows an epoch without a primary, and overridden synchronous rules", async (t) => {
-  const record = {
+Deno.test("history shows a forced change that ended without a primary", async (t) => {
+  const node = nodeWithHistory({
     ...RECORD,
-    to: 0,
+    to: 0, // No node was promoted, so there is no new timeline either.
     timeline: 0,
     downtime_ms: null,
     phases_ms: { detect: 5, compare: null },
-    overridden_sync_rules: EXPLANATION.sync_rules,
+    overridden_sync_rules: [SYNC_RULE],
     discarded_wal: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],
-  };
-  const { out } = await ctl(["history", "--wide"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
+  });
+
+  const { out } = await ctl(["history", "--wide"], node);
 
   await assertWording(t, out);
 });
 
-Deno.test("history --limit cuts the list, also with --json", async () => {
-  const history = [4, 3, 2].map((epoch) => ({ ...RECORD, epoch }));
-  const { out } = await ctl(["history", "-n2", "--json"], fakeRoutes({ "GET /v1/failover/history": { history } }));
+Deno.test("history warns that a failover with synchronous mode off may have lost commits", async (t) => {
+  const node = nodeWithHistory({ ...RECORD, discarded_wal: [], possible_loss: "the synchronous mode was off" });
 
-  assertEquals(JSON.parse(out), { history: history.slice(0, 2) });
+  const { out } = await ctl(["history"], node);
+
+  await assertWording(t, out);
 });
+
+Deno.test("history -n limits the records of --json too", async () => {
+  const newest = { ...RECORD, epoch: 4 };
+  const older = { ...RECORD, epoch: 3 };
+  const oldest = { ...RECORD, epoch: 2 };
+
+  const { out } = await ctl(["history", "-n2", "--json"], nodeWithHistory(newest, older, oldest));
+
+  assertEquals(JSON.parse(out), { history: [newest, older] });
+});
+
+// ctl failover status
+
+/** A node whose explanation differs from `EXPLANATION` in these fields. */
+function nodeExplaining(fields: object): FakeResponder {
+  return fakeRoutes({ "GET /v1/explain": { ...EXPLANATION, ...fields } });
+}
 
 Deno.test("failover status shows the phase, the nodes, the synchronous rules and the findings", async (t) => {
   const { code, out } = await ctl(["failover", "status"], NODE);
 
-  assertEquals(code, 0);
+  assertEquals(code, EXIT.ok);
   await assertWording(t, out);
 });
 
 Deno.test("failover status shows only the last known state without a quorum", async (t) => {
-  const service = { code: "no_quorum", writable: false, spare_nodes: 0, text: "Not writable" };
-  const { out } = await ctl(
-    ["failover", "status"],
-    fakeRoutes({ "GET /v1/explain": { ...EXPLANATION, service, next_action: "start_primary_change" } }),
-  );
+  const node = nodeExplaining({
+    service: { code: "no_quorum", writable: false, spare_nodes: 0, text: "Not writable" },
+    next_action: "start_primary_change",
+  });
 
-  assertStringIncludes(out, "node 3 stands by at 3/0/3000060");
+  const { out } = await ctl(["failover", "status"], node);
+
+  assertStringIncludes(out, STANDBY.text);
   assertNotMatch(out, /Nothing is to be done|attempt|Next action/);
   await assertWording(t, out);
 });
 
 Deno.test("failover status describes a failover in progress without protocol terms", async (t) => {
-  const explanation = {
-    ...EXPLANATION,
+  const protocolTerms = /epoch|seal|grant/i;
+  const node = nodeExplaining({
     phase: "selecting_primary",
     next_action: "promote",
     sync_rules: [],
     nodes: [],
     explanations: [],
-  };
-  const { out } = await ctl(["failover", "status"], fakeRoutes({ "GET /v1/explain": explanation }));
+  });
 
-  assertNotMatch(out, /epoch|seal|grant/i);
+  const { out } = await ctl(["failover", "status"], node);
+
+  assertNotMatch(out, protocolTerms);
   await assertWording(t, out);
 });
 
-Deno.test("failover status NODE shows only that node", async (t) => {
-  const known = await ctl(["failover", "status", "2"], NODE);
-  assertEquals([known.code, known.out], [0, "node 2 can't: its agent is gone\n"]);
-  const json = JSON.parse((await ctl(["failover", "status", "2", "-j"], NODE)).out);
-  assertEquals(json.nodes, [EXPLANATION.nodes[1]]);
-
-  const unknown = await ctl(["failover", "status", "9"], NODE);
-  assertEquals(unknown.code, 1);
-  await assertWording(t, unknown.err);
-});
-
 Deno.test("failover status escapes terminal control characters", async (t) => {
-  const explanations = [{ node_id: 1, code: "x", text: "a\x1b[2J" }];
-  const { out } = await ctl(
-    ["failover", "status"],
-    fakeRoutes({ "GET /v1/explain": { ...EXPLANATION, explanations, paused: true } }),
-  );
+  const node = nodeExplaining({ explanations: [{ node_id: 1, code: "x", text: "a\x1b[2J" }], paused: true });
+
+  const { out } = await ctl(["failover", "status"], node);
 
   assert(!out.includes("\x1b"));
   await assertWording(t, out);
 });
 
-Deno.test("history warns that a failover with synchronous mode off may have lost commits", async (t) => {
-  const record = { ...RECORD, discarded_wal: [], possible_loss: "the synchronous mode was off" };
-  const { out } = await ctl(["history"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
+Deno.test("failover status NODE shows only that node", async () => {
+  const { code, out } = await ctl(["failover", "status", "2"], NODE);
 
-  await assertWording(t, out);
+  assertEquals(code, EXIT.ok);
+  assertEquals(out, `${UNREACHABLE.text}\n`);
+});
+
+Deno.test("failover status NODE shows only that node in JSON", async () => {
+  const { out } = await ctl(["failover", "status", "2", "-j"], NODE);
+
+  assertEquals(JSON.parse(out).nodes, [UNREACHABLE]);
+});
+
+Deno.test("failover status NODE fails for an unknown node", async (t) => {
+  const { code, err } = await ctl(["failover", "status", "9"], NODE);
+
+  assertEquals(code, EXIT.failure);
+  await assertWording(t, err);
 });

@@ -1,25 +1,45 @@
 import { assertEquals } from "@std/assert";
 import { parseStartTime } from "./start_time.ts";
 
-Deno.test("parseStartTime() accepts a time of day, a delay or a timestamp", () => {
-  const now = new Date(2027, 0, 31, 12, 0);
-  const cases = {
-    "now": null,
-    "12:01": new Date(2027, 0, 31, 12, 1).getTime(),
-    "3:00": new Date(2027, 1, 1, 3, 0).getTime(),
-    "+2h": now.getTime() + 7_200_000,
-    "2027-02-01 03:00": new Date(2027, 1, 1, 3, 0).getTime(),
-    "2027-02-01T03:00+01": Date.UTC(2027, 1, 1, 2),
-    "2027-02-01T03:00:30Z": Date.UTC(2027, 1, 1, 3, 0, 30),
-  };
+/** Returns a time in the local time zone, in milliseconds. */
+function localTime(text: string): number {
+  return new Date(text).getTime();
+}
 
-  for (const [text, atMs] of Object.entries(cases)) {
-    assertEquals(parseStartTime(text)?.(now), atMs, text);
-  }
+const NOW = new Date(localTime("2027-01-31T12:00"));
+
+/** Parses the value of --at, and returns the time that it stands for at `NOW`. */
+function startTimeOf(text: string): number | null | undefined {
+  const resolve = parseStartTime(text);
+  return resolve?.(NOW);
+}
+
+Deno.test('parseStartTime() sets no start time for "now"', () => {
+  assertEquals(startTimeOf("now"), null);
 });
 
-Deno.test("parseStartTime() rejects ambiguous and impossible times", () => {
-  for (const text of ["", "3", "+5", "24:00", "2027-02-30 03:00", "2027-13-01 03:00", "2027-02-01", "tonight"]) {
-    assertEquals(parseStartTime(text), null, text);
-  }
+Deno.test("parseStartTime() takes a time of day for its next occurrence", () => {
+  assertEquals(startTimeOf("12:01"), localTime("2027-01-31T12:01"));
+  assertEquals(startTimeOf("3:00"), localTime("2027-02-01T03:00"));
+});
+
+Deno.test("parseStartTime() accepts a delay", () => {
+  assertEquals(startTimeOf("+2h"), localTime("2027-01-31T14:00"));
+});
+
+Deno.test("parseStartTime() takes a timestamp without a time zone for local time", () => {
+  assertEquals(startTimeOf("2027-02-01 03:00"), localTime("2027-02-01T03:00"));
+});
+
+Deno.test("parseStartTime() applies the time zone of a timestamp", () => {
+  assertEquals(startTimeOf("2027-02-01T03:00+01"), Date.parse("2027-02-01T02:00:00Z"));
+  assertEquals(startTimeOf("2027-02-01T03:00:30Z"), Date.parse("2027-02-01T03:00:30Z"));
+});
+
+Deno.test("parseStartTime() rejects an ambiguous time", () => {
+  for (const text of ["", "3", "+5", "2027-02-01", "tonight"]) assertEquals(parseStartTime(text), null, text);
+});
+
+Deno.test("parseStartTime() rejects an impossible time", () => {
+  for (const text of ["24:00", "2027-02-30 03:00", "2027-13-01 03:00"]) assertEquals(parseStartTime(text), null, text);
 });

@@ -1,51 +1,98 @@
-import { assertEquals } from "@std/assert";
+// The warnings of `ctl switchover`, against a fake node. None of them stops the command.
+//
+// "Warming" loads the pages that are hot on the primary into a standby's cache. `share` is the fraction that the
+// standby holds, and below 0.8 its cache counts as cold.
+
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import type { WarmingJson } from "../../../server/platform/http/schemas.ts";
 import { ROUTER_API } from "../../../server/router/schemas.ts";
 import { CLUSTER_RESPONSE } from "../../../server/status/schemas.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
+import { EXIT } from "../../framework/failure.ts";
 
-Deno.test("switchover warns if the target's cache may be cold, and proceeds", async () => {
-  const cases: [string, Partial<WarmingJson> | null, target: string[], warns: boolean][] = [
-    ["warming is off", null, [], false],
-    ["warm", { share: 0.9 }, [], false],
-    ["with small buffers", { share: 0.5 }, [], true],
-    ["almost loaded", { state: "loading", share: 0.9 }, ["2"], true],
-    ["unknown", { state: "unknown", share: null }, [], true],
-    ["cold, but not the target", { share: 0 }, ["3"], false],
+/** Runs a switchover that must succeed, in a cluster where only node2 reports on warming. Returns its warnings. */
+async function switchOver({ node2, target }: { node2: Partial<WarmingJson> | null; target?: string }): Promise<string> {
+  const members = [
+    { id: 1, name: "node1", warming: null },
+    { id: 2, name: "node2", warming: node2 && { error: null, ...node2 } },
+    { id: 3, name: "node3", warming: null },
   ];
-  for (const [name, status, target, warns] of cases) {
-    const warming = status && { state: "loaded", share: 1, error: null, ...status };
-    const members = [1, 2, 3].map((id) => ({ id, name: `node${id}`, warming: id === 2 ? warming : null }));
-    const node = fakeRoutes({
-      "GET /v1/cluster": sampleOf(CLUSTER_RESPONSE, { members }),
-      "POST /v1/switchover": { primary: 2, epoch: 2, record: null },
-    });
-    const { code, err } = await ctl(["switchover", ...target, "--yes"], node);
+  const node = fakeRoutes({
+    "GET /v1/cluster": sampleOf(CLUSTER_RESPONSE, { members }),
+    "POST /v1/switchover": { primary: 2, epoch: 2, record: null },
+  });
 
-    assertEquals([code, err.includes("node2")], [0, warns], name);
-  }
+  const { code, err } = await ctl(["switchover", ...target ? [target] : [], "--yes"], node);
+  assertEquals(code, EXIT.ok, err);
+  return err;
+}
+
+Deno.test("switchover does not warn of a cold cache if warming is off", async () => {
+  const warnings = await switchOver({ node2: null });
+
+  assert(!warnings.includes("node2"), warnings);
 });
 
-Deno.test("switchover --dry-run lists the routers that cannot reach the target, and succeeds", async () => {
-  const unreachable = [[2, null], [3, null], [4, "west"]] as const;
-  const preflight = sampleOf(ROUTER_API["POST /v1/router/preflight"].response, {
-    unreachable_targets: unreachable.map(([id, site]) => ({ target_id: id, other_site: site, text: `blocked-${id}` })),
+Deno.test("switchover does not warn of a standby that holds most hot pages", async () => {
+  const warnings = await switchOver({ node2: { state: "loaded", share: 0.9 } });
+
+  assert(!warnings.includes("node2"), warnings);
+});
+
+Deno.test("switchover warns of a standby that holds too few hot pages", async () => {
+  const warnings = await switchOver({ node2: { state: "loaded", share: 0.5 } });
+
+  assertStringIncludes(warnings, "node2");
+});
+
+Deno.test("switchover warns of a target that is still loading, however far it has come", async () => {
+  const warnings = await switchOver({ node2: { state: "loading", share: 0.9 }, target: "2" });
+
+  assertStringIncludes(warnings, "node2");
+});
+
+Deno.test("switchover warns of a standby whose cache is in an unknown state", async () => {
+  const warnings = await switchOver({ node2: { state: "unknown", share: null } });
+
+  assertStringIncludes(warnings, "node2");
+});
+
+Deno.test("switchover does not warn of a cold standby that is not the target", async () => {
+  const warnings = await switchOver({ node2: { state: "loaded", share: 0 }, target: "3" });
+
+  assert(!warnings.includes("node2"), warnings);
+});
+
+/** The routers can't reach nodes 2 and 3 in the primary's site, nor node 4 in the site "west". */
+const UNREACHABLE_TARGETS = [
+  { target_id: 2, other_site: null, text: "node2-is-unreachable" },
+  { target_id: 3, other_site: null, text: "node3-is-unreachable" },
+  { target_id: 4, other_site: "west", text: "node4-is-unreachable" },
+];
+
+/** Runs a dry run that must succeed, and returns the texts of `UNREACHABLE_TARGETS` that it prints. */
+async function warningsOfDryRun(...args: string[]): Promise<string[]> {
+  const preflightSchema = ROUTER_API["POST /v1/router/preflight"].response;
+  const node = fakeRoutes({
+    "GET /v1/cluster": sampleOf(CLUSTER_RESPONSE, {}),
+    "POST /v1/dry-run": { nodes: [1] },
+    "POST /v1/router/preflight": sampleOf(preflightSchema, { unreachable_targets: UNREACHABLE_TARGETS }),
   });
-  const cases: [args: string[], named: string[]][] = [
-    [[], ["blocked-2", "blocked-3"]],
-    [["3"], ["blocked-3"]],
-    [["--site", "west"], ["blocked-4"]],
-  ];
-  for (const [args, named] of cases) {
-    const node = fakeRoutes({
-      "GET /v1/cluster": sampleOf(CLUSTER_RESPONSE, {}),
-      "POST /v1/dry-run": { nodes: [1] },
-      "POST /v1/router/preflight": preflight,
-    });
 
-    const { code, out } = await ctl(["switchover", ...args, "--dry-run"], node);
+  const { code, out, err } = await ctl(["switchover", ...args, "--dry-run"], node);
+  assertEquals(code, EXIT.ok, err);
+  return out.match(/node\d-is-unreachable/g) ?? [];
+}
 
-    assertEquals([code, [...out.match(/blocked-\d/g) ?? []]], [0, named]);
-  }
+Deno.test("switchover --dry-run warns of each node in the primary's site that a router can't reach", async () => {
+  assertEquals(await warningsOfDryRun(), ["node2-is-unreachable", "node3-is-unreachable"]);
+});
+
+Deno.test("switchover NODE --dry-run warns only of that node", async () => {
+  assertEquals(await warningsOfDryRun("3"), ["node3-is-unreachable"]);
+});
+
+Deno.test("switchover --site --dry-run warns only of the nodes in that site", async () => {
+  assertEquals(await warningsOfDryRun("--site", "west"), ["node4-is-unreachable"]);
 });

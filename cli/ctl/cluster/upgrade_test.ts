@@ -1,78 +1,123 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+// `ctl upgrade`, against a fake cluster. With --check it guides a rolling upgrade of pgraft or of PostgreSQL's minor
+// version. With --to it runs a major upgrade of PostgreSQL.
+//
+// The feature level is the version of the cluster's protocol. It may be raised once all nodes support the next.
+
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
-import { fakeProblem, type FakeResponder, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, type CtlTestResult, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-type Versions = readonly [pgraft: string, max_feature_level: number, postgresql: string];
+interface Versions {
+  readonly pgraft: string;
+  readonly maxFeatureLevel: number;
+  readonly postgresql: string;
+}
 
-const NEW: Versions = ["0.10.0", 3, "17.10"];
+const NEW: Versions = { pgraft: "0.10.0", maxFeatureLevel: 3, postgresql: "17.10" };
+const OLD: Versions = { ...NEW, pgraft: "0.9.0", maxFeatureLevel: 2 };
 
-/** Node 1 is the primary. As in a real cluster, a node that is down may itself be restarted, and no other. */
-function clusterOf(versions: readonly Versions[], down: number | null = null): FakeResponder {
-  const verdict = (node: number | null) =>
-    down === null || down === node
+/** Runs `upgrade --check` on a cluster at feature level 2, whose nodes 1 to 3 have these versions. 1 is the primary. */
+function check(versions: readonly Versions[], { downNode }: { downNode?: number } = {}): Promise<CtlTestResult> {
+  const nodes = versions.map((version, index) => ({ id: index + 1, ...version }));
+  // As in a real cluster, a node that is down may itself be restarted, and no other.
+  const mayRestart = (id: number | null): object =>
+    downNode === undefined || downNode === id
       ? { allowed: true }
-      : fakeProblem(409, "conflict", { detail: `node ${down} is down` });
-  return fakeRoutes({
+      : fakeProblem(409, "conflict", { detail: `node ${downNode} is down` });
+
+  const cluster = fakeRoutes({
     "GET /v1/cluster": {
-      members: versions.map(([, , postgresql_version], index) => ({
-        id: index + 1,
+      members: nodes.map(({ id, postgresql }) => ({
+        id,
         kind: "database",
-        role: index === 0 ? "primary" : "standby",
-        postgresql_version,
+        role: id === 1 ? "primary" : "standby",
+        postgresql_version: postgresql,
       })),
     },
     "GET /v1/nodes": {
       feature_level: 2,
-      nodes: versions.map(([version, max_feature_level], index) => ({ id: index + 1, version, max_feature_level })),
+      nodes: nodes.map(({ id, pgraft, maxFeatureLevel }) => ({
+        id,
+        version: pgraft,
+        max_feature_level: maxFeatureLevel,
+      })),
     },
-    "GET /v1/restart": verdict(null),
-    ...Object.fromEntries([1, 2, 3].map((node) => [`GET /v1/restart?node=${node}`, verdict(node)])),
+    "GET /v1/restart": mayRestart(null),
+    "GET /v1/restart?node=1": mayRestart(1),
+    "GET /v1/restart?node=2": mayRestart(2),
+    "GET /v1/restart?node=3": mayRestart(3),
+  });
+  return ctl(["upgrade", "--check"], cluster);
+}
+
+/** Returns the last two lines of `upgrade --check`, which name the next node and say whether to go ahead. */
+function adviceIn(out: string): string[] {
+  return out.trimEnd().split("\n").slice(-2);
+}
+
+/** Each is behind `NEW` in one respect. */
+const OUTDATED: Record<string, Versions> = {
+  "an older pgraft": { ...NEW, pgraft: "0.9.0" },
+  "a release candidate": { ...NEW, pgraft: "0.10.0-rc.1" },
+  "a lower feature level": { ...NEW, maxFeatureLevel: 2 },
+  "an older PostgreSQL": { ...NEW, postgresql: "17.9" },
+};
+
+for (const [name, outdated] of Object.entries(OUTDATED)) {
+  Deno.test(`upgrade --check starts with a standby if all nodes have ${name}`, async (t) => {
+    const { code, out } = await check([outdated, outdated, outdated]);
+
+    assertEquals(code, EXIT.ok);
+    await assertWording(t, adviceIn(out));
+  });
+
+  Deno.test(`upgrade --check holds back a standby with ${name} while the upgraded one is down`, async (t) => {
+    const { code, out } = await check([outdated, NEW, outdated], { downNode: 2 });
+
+    assertEquals(code, EXIT.failure);
+    await assertWording(t, adviceIn(out));
+  });
+
+  Deno.test(`upgrade --check names the primary once only it has ${name}`, async (t) => {
+    const { code, out } = await check([outdated, NEW, NEW]);
+
+    assertEquals(code, EXIT.ok);
+    await assertWording(t, adviceIn(out));
   });
 }
 
-Deno.test("upgrade --check names the next node, the primary last, and says whether to wait", async (t) => {
-  // Each is older than NEW in one respect.
-  const older: Versions[] = [
-    ["0.9.0", 3, "17.10"],
-    ["0.10.0-rc.1", 3, "17.10"],
-    ["0.10.0", 2, "17.10"],
-    ["0.10.0", 3, "17.9"],
-  ];
-  const advice: Record<string, string[]> = {};
-
-  for (const old of older) {
-    const cases: [name: string, versions: Versions[], down: number | null][] = [
-      ["none upgraded", [old, old, old], null],
-      ["node 2 upgraded and down", [old, NEW, old], 2],
-      ["only the primary left", [old, NEW, NEW], null],
-    ];
-    for (const [name, versions, down] of cases) {
-      const result = await ctl(["upgrade", "--check"], clusterOf(versions, down));
-      advice[`${old}: ${name}`] = result.out.trimEnd().split("\n").slice(-2);
-      assertEquals(result.code, down === null ? 0 : 1, result.err);
-    }
-  }
-
-  await assertWording(t, advice);
-});
-
 Deno.test("upgrade --check waits for a node whose new version has not started", async (t) => {
-  const { code, out } = await ctl(["upgrade", "--check"], clusterOf([NEW, NEW, NEW], 2));
-  await assertWording(t, out);
-  assertEquals(code, 1);
-});
+  // A node that is down still shows the version that it ran before.
+  const { code, out } = await check([NEW, NEW, NEW], { downNode: 2 });
 
-Deno.test("upgrade --check continues with a node that has the new pgraft and an older PostgreSQL", async (t) => {
-  const old: Versions = ["0.9.0", 2, "17.10"];
-  const { out } = await ctl(["upgrade", "--check"], clusterOf([old, ["0.10.0", 3, "17.9"], old]));
-
+  assertEquals(code, EXIT.failure);
   await assertWording(t, out);
 });
 
+Deno.test("upgrade --check counts a node with the new pgraft as upgraded, despite an older PostgreSQL", async (t) => {
+  const { out } = await check([OLD, { ...NEW, postgresql: "17.9" }, OLD]);
+
+  await assertWording(t, out);
+});
+
+Deno.test("upgrade --check offers the next feature level when all nodes support it", async () => {
+  const { out } = await check([NEW, NEW, NEW]);
+
+  assertStringIncludes(out, "pgraft ctl upgrade level");
+});
+
+Deno.test("upgrade --check does not offer a feature level that one node lacks", async () => {
+  const { out } = await check([NEW, NEW, OLD]);
+
+  assert(!out.includes("pgraft ctl upgrade level"), out);
+});
+
+/** A major upgrade that has just begun. */
 const STARTED: UpgradeJson = {
   number: 1,
   stage: "preparing",
@@ -89,68 +134,106 @@ const STARTED: UpgradeJson = {
   notes: [],
   steps: [{ stage: "preparing", text: "The members check", at_ms: 1000 }],
 };
-const OPEN: Partial<UpgradeJson> = { stage: "open", pause_ms: 3000, rollback_node_id: 3, analyzed: true };
+/** A trial run of pg_upgrade has succeeded. */
+const REHEARSED: UpgradeJson = { ...STARTED, stage: "rehearsed", notes: ["A slot will be gone"] };
+/** The new version accepts connections, and node 3 keeps the old one for a rollback. */
+const UPGRADED: UpgradeJson = { ...STARTED, stage: "open", pause_ms: 3000, rollback_node_id: 3, analyzed: true };
+const FAILED: UpgradeJson = {
+  ...STARTED,
+  stage: "failed",
+  steps: [...STARTED.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
+};
 
-/** A fake node that accepts an upgrade, and then reports it in `finalState`. */
-function upgradeEndingIn(finalState: Partial<UpgradeJson>): FakeResponder {
-  return fakeRoutes({
+interface UpgradeResult extends CtlTestResult {
+  /** The paths of the requests that change the cluster, which a dry run does not. */
+  readonly changes: string[];
+  /** The lines of stdout, and then those of stderr. */
+  readonly lines: string[];
+}
+
+/** Runs a ctl command, without a terminal, against a node that accepts any request and reports `upgrade`. */
+async function run(line: string, upgrade: UpgradeJson): Promise<UpgradeResult> {
+  const node = fakeRoutes({
     "POST /v1/upgrade": { upgrade: STARTED },
-    "GET /v1/upgrade": { upgrade: { ...STARTED, ...finalState } },
+    "GET /v1/upgrade": { upgrade },
     "POST /v1/router/preflight": { movable: 2, unmovable: [], missing: [] },
     "POST /v1/upgrade/cancel": { upgrade: { ...STARTED, stage: "failed" } },
     "POST /v1/upgrade/finish": { upgrade: { ...STARTED, stage: "finished" } },
     "POST /v1/upgrade/rollback": { since_ms: 4000, commits: 7 },
   });
+  const result = await ctl(line.split(" "), node);
+
+  const changes = result.seen
+    .filter(({ method, path }) => method === "POST" && path.startsWith("/v1/upgrade"))
+    .filter(({ body }) => !JSON.stringify(body).includes('"dry_run":true'))
+    .map(({ path }) => path);
+  return { ...result, changes, lines: maskVolatile(result.out + result.err).trimEnd().split("\n") };
 }
 
-/** The requests that change the cluster. */
-function changesOf({ seen }: CtlTestResult): string[] {
-  return seen.filter(({ method, path, body }) =>
-    method === "POST" && path.startsWith("/v1/upgrade") && !JSON.stringify(body).includes('"dry_run":true')
-  ).map(({ path }) => path);
+const READ_ONLY_COMMANDS = [
+  { line: "upgrade --to 18 --dry-run", upgrade: REHEARSED },
+  { line: "upgrade --to 18 --dry-run --yes", upgrade: REHEARSED },
+  { line: "upgrade status", upgrade: UPGRADED },
+  { line: "upgrade rollback --dry-run", upgrade: UPGRADED },
+];
+
+for (const { line, upgrade } of READ_ONLY_COMMANDS) {
+  Deno.test(`${line} reports without changing anything`, async (t) => {
+    const { code, changes, lines } = await run(line, upgrade);
+
+    assertEquals(code, EXIT.ok);
+    assertEquals(changes, []);
+    await assertWording(t, lines);
+  });
 }
 
-Deno.test("upgrade and its subcommands say what happens, and change nothing unless confirmed", async (t) => {
-  const rehearsed: Partial<UpgradeJson> = { stage: "rehearsed", notes: ["A slot will be gone"] };
-  const failed: Partial<UpgradeJson> = {
-    stage: "failed",
-    steps: [...STARTED.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
-  };
-  const cases: [line: string, finalState: Partial<UpgradeJson>, code: number, changes: string[]][] = [
-    ["--to 18 --dry-run", rehearsed, 0, []],
-    ["--to 18 --dry-run --yes", rehearsed, 0, []],
-    ["--to 18", rehearsed, 2, []],
-    ["--to 18 --keep-old --yes", OPEN, 0, ["/v1/upgrade"]],
-    ["--to 18 --yes", failed, 1, ["/v1/upgrade"]],
-    ["status", OPEN, 0, []],
-    ["cancel", {}, 0, ["/v1/upgrade/cancel"]],
-    ["finish", OPEN, 2, []],
-    ["finish --yes", OPEN, 0, ["/v1/upgrade/finish"]],
-    ["rollback --dry-run", OPEN, 0, []],
-    ["rollback", OPEN, 2, []],
-    ["rollback --yes", OPEN, 0, ["/v1/upgrade/rollback"]],
-  ];
-  const outputs: Record<string, string[]> = {};
+const UNCONFIRMED_COMMANDS = [
+  { line: "upgrade --to 18", upgrade: REHEARSED },
+  { line: "upgrade finish", upgrade: UPGRADED },
+  { line: "upgrade rollback", upgrade: UPGRADED },
+];
 
-  for (const [line, finalState, code, changes] of cases) {
-    const result = await ctl(["upgrade", ...line.split(" ")], upgradeEndingIn(finalState));
-    outputs[line] = maskVolatile(result.out + result.err).trimEnd().split("\n");
-    assertEquals([result.code, changesOf(result)], [code, changes], line);
-    if (code === 2) assertStringIncludes(result.err, "--yes");
-  }
+for (const { line, upgrade } of UNCONFIRMED_COMMANDS) {
+  Deno.test(`${line} changes nothing without --yes`, async (t) => {
+    const { code, err, changes, lines } = await run(line, upgrade);
 
-  await assertWording(t, outputs);
+    assertEquals(code, EXIT.usage);
+    assertEquals(changes, []);
+    assertStringIncludes(err, "--yes");
+    await assertWording(t, lines);
+  });
+}
+
+const CHANGING_COMMANDS = [
+  { line: "upgrade --to 18 --keep-old --yes", upgrade: UPGRADED, path: "/v1/upgrade" },
+  { line: "upgrade cancel", upgrade: STARTED, path: "/v1/upgrade/cancel" },
+  { line: "upgrade finish --yes", upgrade: UPGRADED, path: "/v1/upgrade/finish" },
+  { line: "upgrade rollback --yes", upgrade: UPGRADED, path: "/v1/upgrade/rollback" },
+];
+
+for (const { line, upgrade, path } of CHANGING_COMMANDS) {
+  Deno.test(`${line} requests its change once`, async (t) => {
+    const { code, changes, lines } = await run(line, upgrade);
+
+    assertEquals(code, EXIT.ok);
+    assertEquals(changes, [path]);
+    await assertWording(t, lines);
+  });
+}
+
+Deno.test("upgrade --to fails with the reason if the upgrade is aborted", async (t) => {
+  const { code, changes, lines } = await run("upgrade --to 18 --yes", FAILED);
+
+  assertEquals(code, EXIT.failure);
+  assertEquals(changes, ["/v1/upgrade"]);
+  await assertWording(t, lines);
 });
 
 Deno.test("upgrade rejects an option that would be ignored, before it sends a request", async () => {
-  for (const line of ["--yes", "--to 18 --check", "cancel --dry-run", "--dry-run cancel", "--to 18 finish --yes"]) {
-    const { code, seen } = await ctl(["upgrade", ...line.split(" ")], upgradeEndingIn(OPEN));
-    assertEquals([code, seen], [2, []], line);
-  }
-});
+  for (const args of ["--yes", "--to 18 --check", "cancel --dry-run", "--dry-run cancel", "--to 18 finish --yes"]) {
+    const { code, seen } = await run(`upgrade ${args}`, UPGRADED);
 
-Deno.test("upgrade --check offers the next feature level only when all nodes have it", async () => {
-  const offers = async (versions: Versions[]): Promise<boolean> =>
-    (await ctl(["upgrade", "--check"], clusterOf(versions))).out.includes("pgraft ctl upgrade level");
-  assertEquals([await offers([NEW, NEW, NEW]), await offers([NEW, NEW, ["0.9.0", 2, "17.10"]])], [true, false]);
+    assertEquals(code, EXIT.usage, args);
+    assertEquals(seen, [], args);
+  }
 });

@@ -1,6 +1,11 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+// `ctl config`, against a fake node. `seen` lists the requests that it has received. The cluster's configuration has
+// numbered versions. Its `parameters` are PostgreSQL's, and `cluster` holds pgraft's own settings.
+
+import { assertEquals } from "@std/assert";
+import type { RecordedRequest } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -36,93 +41,149 @@ const NODE = fakeRoutes({
   "POST /v1/config/rollback": { ...CONFIG, version: 4, changes: [] },
 });
 
-Deno.test("config show prints the applied settings, and the nodes that have not applied them", async (t) => {
+/** Returns the body of the request that writes the configuration. */
+function writtenBody(seen: readonly RecordedRequest[]): Record<string, unknown> {
+  const write = seen.find(({ method }) => method === "POST");
+  return Object(write?.body);
+}
+
+Deno.test("config show prints the settings with the nodes that have not applied them", async (t) => {
   const { code, out } = await ctl(["config", "show"], NODE);
-  assertEquals(code, 0);
+
+  assertEquals(code, EXIT.ok);
   await assertWording(t, out);
 });
 
-Deno.test("config get prints a value, and fails for a parameter that is not set", async (t) => {
-  assertEquals((await ctl(["config", "get", "JIT"], NODE)).out, "off\n");
-  const mode = await ctl(["config", "get", "synchronous_mode"], NODE);
-  assertEquals(mode.out, "strict\n");
+Deno.test("config get prints a parameter, whatever the case of its name", async () => {
+  const { out } = await ctl(["config", "get", "JIT"], NODE);
 
+  assertEquals(out, "off\n");
+});
+
+Deno.test("config get prints a cluster setting", async () => {
+  const { out } = await ctl(["config", "get", "synchronous_mode"], NODE);
+
+  assertEquals(out, "strict\n");
+});
+
+Deno.test("config get fails for a parameter that is not set", async (t) => {
   const { code, err } = await ctl(["config", "get", "fsync"], NODE);
-  assertEquals(code, 1);
+
+  assertEquals(code, EXIT.failure);
   await assertWording(t, err);
 });
 
-Deno.test("config set sends the version that it read as expected_version", async (t) => {
+Deno.test("config set sends its changes on condition that the version it has read is still current", async () => {
   const args = ["config", "set", "work_mem=64MB", "a.b=x=y", "synchronous_mode=off", "--unset", "port"];
-  const { code, out, err, seen } = await ctl(args, NODE, { env: { USER: "ann" } });
-  assertEquals([code, err], [0, ""]);
-  await assertWording(t, out);
 
-  const [_read, write] = seen;
-  assertEquals(write?.body, {
+  const { seen } = await ctl(args, NODE, { env: { USER: "ann" } });
+
+  assertEquals(writtenBody(seen), {
     parameters: { work_mem: "64MB", "a.b": "x=y", port: null },
     cluster: { synchronous_mode: "off" },
     author: "ann",
     comment: "",
-    expected_version: 3,
+    expected_version: CONFIG.version,
   });
 });
 
-Deno.test("config set names the members that lack the change, and a restart that it needs", async (t) => {
+Deno.test("config set prints the changes that the node reports", async (t) => {
+  const { code, out, err } = await ctl(["config", "set", "work_mem=64MB", "jit=off", "--unset", "port"], NODE);
+
+  assertEquals(code, EXIT.ok);
+  assertEquals(err, "");
+  await assertWording(t, out);
+});
+
+Deno.test("config set says what keeps a change from taking effect everywhere", async (t) => {
+  // Node 3 is down, and `CONFIG` shows that node 2 needs a restart for this parameter.
   const changes = [{ name: "max_connections", from: null, to: "200" }];
   const missing = [{ node_id: 3, node: "n3", reason: "It is down" }];
   const node = fakeRoutes({ "GET /v1/config": CONFIG, "POST /v1/config": { ...CONFIG, changes, missing } });
 
-  await assertWording(t, (await ctl(["config", "set", "max_connections=200"], node)).out);
+  const { out } = await ctl(["config", "set", "max_connections=200"], node);
+
+  await assertWording(t, out);
 });
 
-Deno.test("config set --dry-run has the node check the change, and says what needs a restart", async (t) => {
+Deno.test("config set --dry-run has the node check the change", async () => {
+  const { seen } = await ctl(["config", "set", "jit=off", "--dry-run"], NODE);
+
+  assertEquals(writtenBody(seen)["dry_run"], true);
+});
+
+Deno.test("config set --dry-run says what would need a restart", async (t) => {
   const node = fakeRoutes({
     "GET /v1/config": CONFIG,
     "POST /v1/config": { ...CONFIG, changes: CHANGES, needs_restart: ["port"] },
   });
-  const { out, seen } = await ctl(["config", "set", "jit=off", "--dry-run"], node);
-  await assertWording(t, out);
 
-  const [_read, write] = seen;
-  assertStringIncludes(JSON.stringify(write?.body), '"dry_run":true');
+  const { out } = await ctl(["config", "set", "jit=off", "--dry-run"], node);
+
+  await assertWording(t, out);
+});
+
+Deno.test("config set needs a setting", async () => {
+  const { code, seen } = await ctl(["config", "set"], NODE);
+
+  assertEquals(code, EXIT.usage);
+  assertEquals(seen, []);
+});
+
+Deno.test("config set rejects a name without a value", async () => {
+  const { code, seen } = await ctl(["config", "set", "work_mem"], NODE);
+
+  assertEquals(code, EXIT.usage);
+  assertEquals(seen, []);
 });
 
 Deno.test("config diff compares a version with the applied settings", async (t) => {
   const { out } = await ctl(["config", "diff", "2"], NODE);
+
   await assertWording(t, out);
 });
 
 Deno.test("config history shows what each version changed", async (t) => {
   const { out } = await ctl(["config", "history"], NODE);
+
   await assertWording(t, out);
+});
+
+Deno.test("config rollback sends the version to return to", async () => {
+  const { seen } = await ctl(["config", "rollback", "2", "--expect", "3"], NODE);
+
+  assertEquals(writtenBody(seen)["version"], 2);
 });
 
 Deno.test("config rollback says when nothing differs", async (t) => {
-  const args = ["config", "rollback", "2", "--expect", "3"];
-  const { out, seen } = await ctl(args, NODE);
-  await assertWording(t, out);
+  const { out } = await ctl(["config", "rollback", "2", "--expect", "3"], NODE);
 
-  const [_read, write] = seen;
-  assertEquals((write?.body as { version: number }).version, 2);
+  await assertWording(t, out);
 });
 
-for (const args of [["config", "set"], ["config", "set", "work_mem"]]) {
-  Deno.test(`ctl ${args.join(" ")} exits 2 and changes nothing`, async () => {
-    const { code, seen } = await ctl(args, NODE);
-    assertEquals([code, seen.length], [2, 0]);
-  });
-}
+Deno.test("config export prints sections of pgraft.conf", async () => {
+  const node = fakeRoutes({ "GET /v1/config": { ...CONFIG, hba: [{ name: "a", rule: "local all all peer # ours" }] } });
 
-Deno.test("config export prints sections of pgraft.conf, and fails if values are redacted", async () => {
-  const exported = (rule: string | null) =>
-    ctl(["config", "export"], fakeRoutes({ "GET /v1/config": { ...CONFIG, hba: [{ name: "a", rule }] } }));
-  assertEquals(
-    (await exported("local all all peer # ours")).out,
-    "[cluster]\nsynchronous_mode = strict\n[postgresql.parameters]\njit = off\nwork_mem = 64MB\n" +
-      '[postgresql.hba]\na = "local all all peer # ours"\n',
-  );
+  const { out } = await ctl(["config", "export"], node);
 
-  const { code, out } = await exported(null);
-  assertEquals([code, out], [1, ""]);
+  assertEquals(out.split("\n"), [
+    "[cluster]",
+    "synchronous_mode = strict",
+    "[postgresql.parameters]",
+    "jit = off",
+    "work_mem = 64MB",
+    "[postgresql.hba]",
+    'a = "local all all peer # ours"',
+    "",
+  ]);
+});
+
+Deno.test("config export fails if the node has redacted a value", async () => {
+  const redactedRule = { name: "a", rule: null };
+  const node = fakeRoutes({ "GET /v1/config": { ...CONFIG, hba: [redactedRule] } });
+
+  const { code, out } = await ctl(["config", "export"], node);
+
+  assertEquals(code, EXIT.failure);
+  assertEquals(out, "");
 });

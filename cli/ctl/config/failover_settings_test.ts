@@ -1,7 +1,11 @@
+// The commands that control failover, against a fake node. `seen` lists the requests that it has received. As in
+// Patroni, a node's tags say which roles it may take.
+
 import { assertEquals } from "@std/assert";
-import { fakeProblem } from "../../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -20,73 +24,107 @@ const NODE = fakeRoutes({
   "PUT /v1/synchronous-mode": { mode: "strict" },
   "PUT /v1/nodes/3/tags": { id: 3, tags: TAGS },
   "GET /v1/explain": { mode: "quorum" },
+  // Node 4 has no tags, because it runs no PostgreSQL.
   "GET /v1/cluster": { members: [{ id: 3, tags: TAGS }, { id: 4, tags: {} }] },
 });
 
-const REQUESTS: Array<[string[], string, unknown]> = [
-  [["failover", "pause"], "POST /v1/pause", {}],
-  [["failover", "resume"], "POST /v1/resume", {}],
-  [["replication", "mode", "strict"], "PUT /v1/synchronous-mode", { mode: "strict", author: "" }],
-  [["replication", "mode"], "GET /v1/explain", null],
-  [
-    ["node", "tags", "3", "nofailover=true", "nosync=no", "failover_priority=0"],
-    "PUT /v1/nodes/3/tags",
-    { nofailover: true, nosync: false, failover_priority: 0 },
-  ],
-  [["node", "tags", "3", "nofailover"], "PUT /v1/nodes/3/tags", { nofailover: true }],
-  [["node", "tags", "3"], "GET /v1/cluster", null],
+const COMMANDS = [
+  { name: "failover pause pauses automatic failover", line: "failover pause", route: "POST /v1/pause", body: {} },
+  { name: "failover resume ends the pause", line: "failover resume", route: "POST /v1/resume", body: {} },
+  {
+    name: "replication mode sets the synchronous mode",
+    line: "replication mode strict",
+    route: "PUT /v1/synchronous-mode",
+    body: { mode: "strict", author: "" },
+  },
+  {
+    name: "replication mode without an argument reads the mode",
+    line: "replication mode",
+    route: "GET /v1/explain",
+    body: null,
+  },
+  {
+    name: "node tags sends each value with its tag's type",
+    line: "node tags 3 nofailover=true nosync=no failover_priority=0",
+    route: "PUT /v1/nodes/3/tags",
+    body: { nofailover: true, nosync: false, failover_priority: 0 },
+  },
+  {
+    name: "node tags takes a tag without a value for true",
+    line: "node tags 3 nofailover",
+    route: "PUT /v1/nodes/3/tags",
+    body: { nofailover: true },
+  },
+  { name: "node tags without a tag reads the tags", line: "node tags 3", route: "GET /v1/cluster", body: null },
 ];
 
-for (const [args, route, body] of REQUESTS) {
-  Deno.test(`ctl ${args.join(" ")} sends ${route}`, async (t) => {
-    const { code, out, err, seen } = await ctl(args, NODE);
-    const [first] = seen;
+for (const { name, line, route, body } of COMMANDS) {
+  Deno.test(name, async (t) => {
+    const { code, out, err, seen: [request] } = await ctl(line.split(" "), NODE);
 
-    assertEquals([code, err], [0, ""]);
-    assertEquals(`${first?.method} ${first?.path}`, route);
-    assertEquals(first?.body, body);
+    assertEquals(`${request?.method} ${request?.path}`, route);
+    assertEquals(request?.body, body);
+    assertEquals(code, EXIT.ok);
+    assertEquals(err, "");
     await assertWording(t, out);
   });
 }
 
-Deno.test("replication mode off warns, unless --quiet is given", async (t) => {
-  const { err } = await ctl(["replication", "mode", "off"], NODE);
-  await assertWording(t, err);
-  assertEquals((await ctl(["replication", "mode", "off", "-q"], NODE)).err, "");
-});
-
-Deno.test("node tags and failover pause print the API's response with --json", async () => {
-  const { out } = await ctl(["node", "tags", "3", "nosync=true", "--json"], NODE);
-  assertEquals(JSON.parse(out), { id: 3, tags: TAGS });
-  assertEquals(JSON.parse((await ctl(["failover", "pause", "-j"], NODE)).out), { paused: true });
-});
-
-const INVALID_ARGS: string[][] = [
-  ["node", "tags", "3", "nofailover=maybe"],
-  ["node", "tags", "3", "nofailovr=true"],
-  ["node", "tags", "3", "failover_priority=1001"],
-  ["node", "tags", "3", "failover_priority"],
-  ["node", "tags", "3", "nosync=true=false"],
-  ["replication", "mode", "auto"],
+const USAGE_ERRORS = [
+  { name: "node tags rejects a value that is not a boolean", line: "node tags 3 nofailover=maybe" },
+  { name: "node tags rejects an unknown tag", line: "node tags 3 nofailovr=true" },
+  { name: "node tags rejects a priority above 1000", line: "node tags 3 failover_priority=1001" },
+  { name: "node tags rejects a priority without a value", line: "node tags 3 failover_priority" },
+  { name: "node tags rejects a tag with two values", line: "node tags 3 nosync=true=false" },
+  { name: "replication mode rejects an unknown mode", line: "replication mode auto" },
 ];
 
-for (const args of INVALID_ARGS) {
-  Deno.test(`ctl ${args.join(" ")} exits 2 and sends no request`, async () => {
-    const { code, seen } = await ctl(args, NODE);
-    assertEquals([code, seen.length], [2, 0]);
+for (const { name, line } of USAGE_ERRORS) {
+  Deno.test(name, async () => {
+    const { code, seen } = await ctl(line.split(" "), NODE);
+
+    assertEquals(code, EXIT.usage);
+    assertEquals(seen, []);
   });
 }
 
-Deno.test("node tags fails with a hint for a node without PostgreSQL", async (t) => {
-  const { code, err } = await ctl(["node", "tags", "4"], NODE);
-  assertEquals(code, 1);
+Deno.test("replication mode off warns of the consequences", async (t) => {
+  const { err } = await ctl(["replication", "mode", "off"], NODE);
+
   await assertWording(t, err);
 });
 
+Deno.test("replication mode off does not warn with -q", async () => {
+  const { err } = await ctl(["replication", "mode", "off", "-q"], NODE);
+
+  assertEquals(err, "");
+});
+
+Deno.test("node tags --json prints the API's response", async () => {
+  const { out } = await ctl(["node", "tags", "3", "nosync=true", "--json"], NODE);
+
+  assertEquals(JSON.parse(out), { id: 3, tags: TAGS });
+});
+
+Deno.test("node tags fails with a hint for a node without PostgreSQL", async (t) => {
+  const { code, err } = await ctl(["node", "tags", "4"], NODE);
+
+  assertEquals(code, EXIT.failure);
+  await assertWording(t, err);
+});
+
+Deno.test("failover pause -j prints the API's response", async () => {
+  const { out } = await ctl(["failover", "pause", "-j"], NODE);
+
+  assertEquals(JSON.parse(out), { paused: true });
+});
+
 Deno.test("failover pause is retried after an unknown outcome, because it is idempotent", async () => {
-  const { code, seen } = await ctl(
-    ["failover", "pause"],
-    (_seen, count) => count === 1 ? fakeProblem(504, "outcome_unknown") : Response.json({ paused: true }),
-  );
-  assertEquals([code, seen.length], [0, 2]);
+  const node: FakeResponder = (_request, requestNumber) =>
+    requestNumber === 1 ? fakeProblem(504, "outcome_unknown") : Response.json({ paused: true });
+
+  const { code, seen } = await ctl(["failover", "pause"], node);
+
+  assertEquals(code, EXIT.ok);
+  assertEquals(seen.length, 2);
 });

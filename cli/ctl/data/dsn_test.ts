@@ -1,93 +1,135 @@
+// The connection strings that `ctl dsn` prints. Their hosts are the routers: the proxy on each node that forwards
+// sessions to the primary.
+
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { withLibraries } from "../../../base/mod.ts";
 import { alternateFailureDomains, formatConnection, formatPgBouncerConfig } from "../../../server/router/dsn.ts";
 import { docBlock } from "../../../tests/kits/docs/mod.ts";
 
-const LIBPQ = "connect_timeout=5 keepalives_idle=1 keepalives_interval=1 keepalives_count=10 tcp_user_timeout=11000";
+const FAILOVER_TIMEOUT_MS = 10_000;
+/** The options with which libpq outlasts a failover of `FAILOVER_TIMEOUT_MS`. */
+const LIBPQ_TIMEOUTS =
+  "connect_timeout=5 keepalives_idle=1 keepalives_interval=1 keepalives_count=10 tcp_user_timeout=11000";
 
-Deno.test("each form of a connection string quotes odd names, and brackets IPv6 addresses in a URL", () => {
-  const routers = [{ host: "fd00::1", port: 1 }, { host: "b", port: 2 }];
-  const facts = { routers, user: "o'n@", database: "a b", caFile: "/c a&.crt", failoverTimeoutMs: 10_000 };
-  const tls = "sslmode=verify-full&sslrootcert=/c%20a%26.crt";
+/** One router, and nothing optional. */
+const MINIMAL = {
+  routers: [{ host: "b", port: 2 }],
+  user: null,
+  database: null,
+  caFile: null,
+  failoverTimeoutMs: FAILOVER_TIMEOUT_MS,
+};
 
-  assertEquals((["libpq", "url", "jdbc"] as const).map((format) => formatConnection(format, facts)), [
-    String
-      .raw`host=fd00::1,b port=1,2 user='o\'n@' dbname='a b' sslmode=verify-full sslrootcert='/c a&.crt' ${LIBPQ}`,
-    `postgresql://o'n%40@[fd00::1]:1,b:2/a%20b?${tls}&connect_timeout=5`,
-    `jdbc:postgresql://[fd00::1]:1,b:2/a%20b?user=o'n%40&${tls}&connectTimeout=5&tcpKeepAlive=true`,
-  ]);
-});
+/** An IPv6 address, and names that need quoting. */
+const AWKWARD = {
+  routers: [{ host: "fd00::1", port: 1 }, { host: "b", port: 2 }],
+  user: "o'n@",
+  database: "a b",
+  caFile: "/c a&.crt",
+  failoverTimeoutMs: FAILOVER_TIMEOUT_MS,
+};
 
-Deno.test("the env format omits what is not set", () => {
+Deno.test("formatConnection() quotes values for libpq", () => {
   assertEquals(
-    formatConnection("env", {
-      routers: [{ host: "b", port: 2 }],
-      user: null,
-      database: null,
-      caFile: null,
-      failoverTimeoutMs: 10_000,
-    }),
-    "DATABASE_URL=postgresql://b:2/\nPGHOST=b\nPGPORT=2\nPGCONNECT_TIMEOUT=5\nPGKEEP_ALIVE=1",
+    formatConnection("libpq", AWKWARD),
+    String.raw`host=fd00::1,b port=1,2 user='o\'n@' dbname='a b' ` +
+      `sslmode=verify-full sslrootcert='/c a&.crt' ${LIBPQ_TIMEOUTS}`,
   );
 });
 
-Deno.test("the TCP options outlast failover_timeout, within the limits of Linux", () => {
-  const cases: [failoverTimeoutMs: number, expected: string][] = [
-    [1000, "3 tcp_user_timeout=4000"],
-    [30_000, "30 tcp_user_timeout=31000"],
-    // Linux allows at most 127 keepalive probes.
-    [600_000, "127 tcp_user_timeout=601000"],
-  ];
-  for (const [failoverTimeoutMs, expected] of cases) {
-    const facts = { routers: [], user: null, database: null, caFile: null, failoverTimeoutMs };
-    assertStringIncludes(formatConnection("libpq", facts), `keepalives_count=${expected}`);
-  }
+Deno.test("formatConnection() escapes values for a URL", () => {
+  assertEquals(
+    formatConnection("url", AWKWARD),
+    "postgresql://o'n%40@[fd00::1]:1,b:2/a%20b?sslmode=verify-full&sslrootcert=/c%20a%26.crt&connect_timeout=5",
+  );
+});
+
+Deno.test("formatConnection() escapes values for JDBC", () => {
+  assertEquals(
+    formatConnection("jdbc", AWKWARD),
+    "jdbc:postgresql://[fd00::1]:1,b:2/a%20b?user=o'n%40" +
+      "&sslmode=verify-full&sslrootcert=/c%20a%26.crt&connectTimeout=5&tcpKeepAlive=true",
+  );
+});
+
+Deno.test("formatConnection() omits the environment variables that have no value", () => {
+  assertEquals(formatConnection("env", MINIMAL).split("\n"), [
+    "DATABASE_URL=postgresql://b:2/",
+    "PGHOST=b",
+    "PGPORT=2",
+    "PGCONNECT_TIMEOUT=5",
+    "PGKEEP_ALIVE=1",
+  ]);
+});
+
+function libpqStringFor({ failoverTimeoutMs }: { failoverTimeoutMs: number }): string {
+  return formatConnection("libpq", { ...MINIMAL, failoverTimeoutMs });
+}
+
+Deno.test("formatConnection() sets TCP timeouts that outlast a failover by one second", () => {
+  assertStringIncludes(libpqStringFor({ failoverTimeoutMs: 30_000 }), "keepalives_count=30 tcp_user_timeout=31000");
+});
+
+Deno.test("formatConnection() allows at least three keepalive probes", () => {
+  assertStringIncludes(libpqStringFor({ failoverTimeoutMs: 1000 }), "keepalives_count=3 tcp_user_timeout=4000");
+});
+
+Deno.test("formatConnection() stays within the 127 keepalive probes that Linux allows", () => {
+  assertStringIncludes(libpqStringFor({ failoverTimeoutMs: 600_000 }), "keepalives_count=127 tcp_user_timeout=601000");
 });
 
 Deno.test("the guides' multi-host connection strings have the options that dsn prints", () => {
-  for (const block of ["docs/start/quick-start.md#write", "docs/operate/router.md#connect"]) {
-    assertStringIncludes(docBlock(block), LIBPQ);
-  }
+  assertStringIncludes(docBlock("docs/start/quick-start.md#write"), LIBPQ_TIMEOUTS);
+  assertStringIncludes(docBlock("docs/operate/router.md#connect"), LIBPQ_TIMEOUTS);
 });
 
-Deno.test("the hosts alternate between sites, and between the zones of each", () => {
-  // Each node is written as "site/zone", and the result is the order of their IDs.
-  const cases = [
-    ["/ / /", "123"],
-    ["/a /a /b /b", "1324"],
-    ["/ / / west/ west/ west/", "142536"],
-    ["/a /a /b west/a west/a west/b", "143625"],
-  ] as const;
-  for (const [domains, expected] of cases) {
-    const nodes = domains.split(" ").map((domain, index) => {
-      const [site, zone] = domain.split("/");
-      return { id: index + 1, site, zone };
-    });
-    assertEquals(alternateFailureDomains(nodes).map(({ id }) => id).join(""), expected);
-  }
+/** Numbers the nodes from 1, and returns those numbers in the order in which a client should try them. */
+function hostOrder(...domains: { site?: string; zone?: string }[]): number[] {
+  const nodes = domains.map(({ site = "", zone = "" }, index) => ({ id: index + 1, site, zone }));
+  return alternateFailureDomains(nodes).map(({ id }) => id);
+}
+
+Deno.test("alternateFailureDomains() keeps the order of nodes without a site or zone", () => {
+  assertEquals(hostOrder({}, {}, {}), [1, 2, 3]);
 });
 
-Deno.test("withLibraries() adds a preloaded library once, and keeps the others", () => {
-  const cases = [
-    ["", "a", "a"],
-    ["x, y", "a", "x, y,a"],
-    ['x, "$libdir/a.so"', "a", 'x, "$libdir/a.so"'],
-    ["ab", "a", "ab,a"],
-    ["x", "citus", "citus,x"],
-  ] as const;
-  for (const [value, wanted, expected] of cases) assertEquals(withLibraries(value, [wanted]), expected);
+Deno.test("alternateFailureDomains() alternates between zones", () => {
+  assertEquals(hostOrder({ zone: "a" }, { zone: "a" }, { zone: "b" }, { zone: "b" }), [1, 3, 2, 4]);
 });
 
-Deno.test("PgBouncer's configuration names a database with a hyphen or a dot without quotes", () => {
+Deno.test("alternateFailureDomains() alternates between sites", () => {
+  assertEquals(hostOrder({}, {}, {}, { site: "west" }, { site: "west" }, { site: "west" }), [1, 4, 2, 5, 3, 6]);
+});
+
+Deno.test("alternateFailureDomains() alternates between the zones within each site", () => {
+  const defaultSite = [{ zone: "a" }, { zone: "a" }, { zone: "b" }];
+  const west = [{ site: "west", zone: "a" }, { site: "west", zone: "a" }, { site: "west", zone: "b" }];
+
+  assertEquals(hostOrder(...defaultSite, ...west), [1, 4, 3, 6, 2, 5]);
+});
+
+Deno.test("withLibraries() appends a library to shared_preload_libraries", () => {
+  assertEquals(withLibraries("", ["a"]), "a");
+  assertEquals(withLibraries("x, y", ["a"]), "x, y,a");
+  assertEquals(withLibraries("ab", ["a"]), "ab,a");
+});
+
+Deno.test("withLibraries() does not add a library that is listed by its path", () => {
+  assertEquals(withLibraries('x, "$libdir/a.so"', ["a"]), 'x, "$libdir/a.so"');
+});
+
+Deno.test("withLibraries() puts Citus first, as it requires", () => {
+  assertEquals(withLibraries("x", ["citus"]), "citus,x");
+});
+
+Deno.test("formatPgBouncerConfig() does not quote a database name with a hyphen or a dot", () => {
   const config = formatPgBouncerConfig("my-shop.v2", "read_write");
 
   assertStringIncludes(config ?? "", "\nmy-shop.v2 = host=");
 });
 
-Deno.test("there is no PgBouncer configuration for a name that PgBouncer cannot load", () => {
-  const names = ["my shop", 'a"b', "顧客", "*", "a\nb", "pgbouncer"];
-
-  const accepted = names.filter((name) => formatPgBouncerConfig(name, "read_write") !== null);
-
-  assertEquals(accepted, []);
+Deno.test("formatPgBouncerConfig() returns null for a database name that PgBouncer cannot load", () => {
+  for (const name of ["my shop", 'a"b', "顧客", "*", "a\nb", "pgbouncer"]) {
+    assertEquals(formatPgBouncerConfig(name, "read_write"), null, name);
+  }
 });

@@ -1,99 +1,108 @@
-import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
-import { runMain } from "../../../tests/kits/cli/cli_kit.ts";
+// `ctl sql functions` manages pgraft's SQL functions. `install` has a node create them in a database, `files` writes
+// the files of their extension to a directory on this host, and `sql` prints their source.
+
+import { assertEquals, assertNotEquals, assertStringIncludes } from "@std/assert";
+import { withTempDirectory } from "../../../tests/kits/base/directory.ts";
+import { type CliResult, runMain } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-
-/** Captures the version. */
-const EXTENSION_FILES_VERSION = /are at version (\S+)$/m;
-const extensionFilesNotWrittenMessage = (directory: string): string =>
-  `Could not write the extension files to ${directory}: `;
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const FILES = { kind: "installed", directory: "/usr/share/extension" };
+const NOBODY_UID = 65_534;
 
-Deno.test("ctl sql functions install sends the database name and reports the result", async (t) => {
-  const { code, out, seen } = await ctl(
-    ["sql", "functions", "install", "--database", "app"],
-    fakeRoutes({
-      "POST /v1/functions": {
-        database: "app",
-        action: "created",
-        installed_as: "extension",
-        version: "2.0",
-        files: FILES,
-      },
-    }),
-  );
-  assertEquals(code, 0);
-  assertEquals(seen[0]?.body, { database: "app" });
+/** The node's response to `install`. */
+const INSTALLED = {
+  database: "app",
+  action: "created",
+  installed_as: "extension",
+  version: "2.0",
+  files: { kind: "installed", directory: "/usr/share/extension" },
+};
+
+function writeExtensionFiles(directory: string): Promise<CliResult> {
+  return runMain(["ctl", "sql", "functions", "files", directory]);
+}
+
+/** Returns the version that the output of `files` reports. */
+function reportedVersion(out: string): string | undefined {
+  return /are at version (\S+)$/m.exec(out)?.[1];
+}
+
+Deno.test("sql functions install creates the extension in the given database", async (t) => {
+  const node = fakeRoutes({ "POST /v1/functions": INSTALLED });
+
+  const { code, out, seen: [request] } = await ctl(["sql", "functions", "install", "--database", "app"], node);
+
+  assertEquals(request?.body, { database: "app" });
+  assertEquals(code, EXIT.ok);
   await assertWording(t, out);
 });
 
-Deno.test("ctl sql functions install reports the fallback to plain SQL when the directory is not writable", async (t) => {
-  const { out } = await ctl(
-    ["sql", "functions", "install"],
-    fakeRoutes({
-      "POST /v1/functions": {
-        database: "postgres",
-        action: "created",
-        installed_as: "plain",
-        version: "2.0",
-        files: { ...FILES, kind: "not_writable" },
-      },
-    }),
-  );
-  await assertWording(t, out);
+Deno.test("sql functions install reports the fallback to plain SQL when the directory is not writable", async (t) => {
+  const files = { kind: "not_writable", directory: "/usr/share/extension" };
+  const node = fakeRoutes({
+    "POST /v1/functions": { ...INSTALLED, database: "postgres", installed_as: "plain", files },
+  });
+
+  const { out } = await ctl(["sql", "functions", "install"], node);
+
   assertStringIncludes(out, "pgraft ctl sql functions files /usr/share/extension");
+  await assertWording(t, out);
 });
 
-Deno.test("ctl sql functions files replaces older extension files, but not newer ones", async () => {
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-extension-" });
-  try {
-    const control = `${directory}/pgraft.control`;
-    const installFiles = async (): Promise<string> => {
-      const { code, out } = await runMain(["ctl", "sql", "functions", "files", directory]);
-      assertEquals(code, 0);
-      return EXTENSION_FILES_VERSION.exec(out)?.[1] ?? "";
-    };
+Deno.test("sql functions files replaces the files of an older version", () =>
+  withTempDirectory(async (directory) => {
+    const controlFile = `${directory}/pgraft.control`;
+    await Deno.writeTextFile(controlFile, "default_version = '0.9'\n");
 
-    await Deno.writeTextFile(control, "default_version = '0.9'\n");
-    const version = await installFiles();
-    const text = await Deno.readTextFile(control);
-    assert(text.includes(`default_version = '${version}'`));
+    const { code, out } = await writeExtensionFiles(directory);
 
-    await Deno.writeTextFile(control, "default_version = '99.0'\n");
-    assertEquals(await installFiles(), "99.0");
-    assertEquals(await Deno.readTextFile(control), "default_version = '99.0'\n");
+    assertEquals(code, EXIT.ok);
+    const version = reportedVersion(out);
+    assertNotEquals(version, "0.9");
+    assertStringIncludes(await Deno.readTextFile(controlFile), `default_version = '${version}'`);
+  }));
 
-    const { code, err } = await runMain(["ctl", "sql", "functions", "files", `${directory}/none`]);
-    assertEquals(code, 1);
-    assertStringIncludes(err, extensionFilesNotWrittenMessage(`${directory}/none`));
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
-});
+Deno.test("sql functions files keeps the files of a newer version", () =>
+  withTempDirectory(async (directory) => {
+    const controlFile = `${directory}/pgraft.control`;
+    await Deno.writeTextFile(controlFile, "default_version = '99.0'\n");
 
-Deno.test("ctl sql functions sql prints the functions without contacting a node", async () => {
-  const { code, out } = await runMain(["ctl", "sql", "functions", "sql"]);
-  assertEquals(code, 0);
-  assert(out.includes("CREATE OR REPLACE FUNCTION public.pgraft_is_leader()"));
-});
+    const { code, out } = await writeExtensionFiles(directory);
+
+    assertEquals(code, EXIT.ok);
+    assertEquals(reportedVersion(out), "99.0");
+    assertEquals(await Deno.readTextFile(controlFile), "default_version = '99.0'\n");
+  }));
+
+Deno.test("sql functions files fails for a missing directory", () =>
+  withTempDirectory(async (directory) => {
+    const { code, err } = await writeExtensionFiles(`${directory}/missing`);
+
+    assertEquals(code, EXIT.failure);
+    assertStringIncludes(err, `Could not write the extension files to ${directory}/missing: `);
+  }));
 
 Deno.test({
-  name: "ctl sql functions files writes nothing as root into a directory that another user can change",
+  name: "sql functions files writes nothing as root into a directory that another user can change",
   ignore: Deno.uid() !== 0,
-  fn: async () => {
-    const directory = await Deno.makeTempDir({ prefix: "pgraft-extension-" });
-    try {
-      await Deno.chown(directory, 65_534, null);
-      const { code, err } = await runMain(["ctl", "sql", "functions", "files", directory]);
+  fn: () =>
+    withTempDirectory(async (directory) => {
+      await Deno.chown(directory, NOBODY_UID, null);
 
-      assertEquals(code, 1);
-      assertMatch(err, /users other than root can change/);
+      const { code, err } = await writeExtensionFiles(directory);
+
+      assertEquals(code, EXIT.failure);
+      assertStringIncludes(err, "users other than root can change");
       assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);
-    } finally {
-      await Deno.remove(directory, { recursive: true });
-    }
-  },
+    }),
+});
+
+Deno.test("sql functions sql prints the functions without contacting a node", async () => {
+  const { code, out } = await runMain(["ctl", "sql", "functions", "sql"]);
+
+  assertEquals(code, EXIT.ok);
+  assertStringIncludes(out, "CREATE OR REPLACE FUNCTION public.pgraft_is_leader()");
 });

@@ -1,18 +1,31 @@
 import { assertEquals } from "@std/assert";
 import { findInPgpass } from "./pgpass.ts";
 
-Deno.test("findInPgpass() returns the first matching line's password, honoring wildcards and escapes", () => {
-  const text = [
-    "#db:*:*:app:old",
-    "db:5433:*:app:other",
-    "\\:\\:1:*:*:*:six",
-    "db:*:*:app:a\\:b\\\\",
-    "*:*:*:app:last",
-  ].join("\n");
-  const find = (host: string, user: string): string => findInPgpass(text, [host, "5432", "shop", user]);
+/** Returns the password for the user "app" and the database "shop" at HOST:5432, from a .pgpass with these lines. */
+function passwordIn(lines: string[], { host = "db" } = {}): string {
+  return findInPgpass(lines.join("\n"), [host, "5432", "shop", "app"]);
+}
 
-  assertEquals(find("db", "app"), "a:b\\");
-  assertEquals(find("::1", "app"), "six");
-  assertEquals(find("x", "app"), "last");
-  assertEquals(find("db", "ann"), "");
+Deno.test("findInPgpass() uses the first line that matches", () => {
+  assertEquals(passwordIn(["db:5433:*:app:other-port", "db:*:*:app:first", "*:*:*:app:second"]), "first");
+});
+
+Deno.test("findInPgpass() takes * for any value", () => {
+  assertEquals(passwordIn(["other:*:*:app:other-host", "*:*:*:*:anything"]), "anything");
+});
+
+Deno.test("findInPgpass() skips a comment", () => {
+  assertEquals(passwordIn(["#db:*:*:app:old", "db:*:*:app:new"]), "new");
+});
+
+Deno.test("findInPgpass() unescapes the colons of an IPv6 address", () => {
+  assertEquals(passwordIn([String.raw`\:\:1:*:*:*:secret`], { host: "::1" }), "secret");
+});
+
+Deno.test("findInPgpass() unescapes colons and backslashes in the password", () => {
+  assertEquals(passwordIn([String.raw`db:*:*:app:a\:b\\`]), "a:b\\");
+});
+
+Deno.test("findInPgpass() returns an empty password if no line matches", () => {
+  assertEquals(passwordIn(["db:*:*:ann:other-user", "*:*:*:ann:other-user"]), "");
 });

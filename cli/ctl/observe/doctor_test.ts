@@ -1,14 +1,15 @@
 import { assertEquals } from "@std/assert";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("health doctor says that it does not check a router's firewall, and still passes", async (t) => {
+Deno.test("health doctor notes that it can't check the firewall, without failing --strict", async (t) => {
   const node = fakeRoutes({ "GET /v1/doctor": { checks: [{ name: "reachability", status: "ok", findings: [] }] } });
 
   const { code, out } = await ctl(["health", "doctor", "--strict"], node);
 
-  assertEquals(code, 0);
+  assertEquals(code, EXIT.ok);
   await assertWording(t, out);
 });

@@ -1,9 +1,14 @@
+// `ctl node router`, against a fake node. The router is the proxy on each node that forwards client sessions to
+// PostgreSQL. Draining it makes it stop accepting new ones.
+
 import { assertEquals } from "@std/assert";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+/** The status of a router that has had no clients. */
 const IDLE = {
   drained: false,
   waiting_reason: null,
@@ -19,6 +24,7 @@ const IDLE = {
   bytes_from_servers: 0,
 };
 
+/** The status of a router during a failover, while new clients wait for the next primary. */
 const BUSY = {
   ...IDLE,
   waiting_reason: "Epoch 3 is about to open",
@@ -32,25 +38,37 @@ const BUSY = {
   refused: { too_many: 0, wait_timeout: 2 },
   terminated: { primary_changed: 12, idle: 1 },
   bytes_from_clients: 2048,
-  bytes_from_servers: 1 << 20,
+  bytes_from_servers: 1024 * 1024,
 };
 
-Deno.test("ctl node router status shows sessions by target, waiting clients and refusals", async (t) => {
-  const { code, out, err } = await ctl(["node", "router", "status"], fakeRoutes({ "GET /v1/router": BUSY }));
-  assertEquals([code, err], [0, ""]);
+Deno.test("node router status shows sessions by target, waiting clients and refusals", async (t) => {
+  const node = fakeRoutes({ "GET /v1/router": BUSY });
+
+  const { code, out, err } = await ctl(["node", "router", "status"], node);
+
+  assertEquals(code, EXIT.ok);
+  assertEquals(err, "");
   await assertWording(t, out);
 });
 
-for (const [command, drained] of [["drain", true], ["resume", false]] as const) {
-  Deno.test(`ctl node router ${command} reports the router's new state`, async (t) => {
-    const path = `POST /v1/router/${command}`;
-    const { code, out, err, seen } = await ctl(
-      ["node", "router", command],
-      fakeRoutes({ [path]: { ...IDLE, drained } }),
-    );
+Deno.test("node router drain drains the router", async (t) => {
+  const node = fakeRoutes({ "POST /v1/router/drain": { ...IDLE, drained: true } });
 
-    assertEquals([code, err], [0, ""]);
-    await assertWording(t, out);
-    assertEquals(seen[0]?.body, {});
-  });
-}
+  const { code, out, err, seen: [request] } = await ctl(["node", "router", "drain"], node);
+
+  assertEquals(request?.body, {});
+  assertEquals(code, EXIT.ok);
+  assertEquals(err, "");
+  await assertWording(t, out);
+});
+
+Deno.test("node router resume has the router accept sessions again", async (t) => {
+  const node = fakeRoutes({ "POST /v1/router/resume": { ...IDLE, drained: false } });
+
+  const { code, out, err, seen: [request] } = await ctl(["node", "router", "resume"], node);
+
+  assertEquals(request?.body, {});
+  assertEquals(code, EXIT.ok);
+  assertEquals(err, "");
+  await assertWording(t, out);
+});

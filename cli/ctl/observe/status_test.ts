@@ -1,37 +1,23 @@
-import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
+// `ctl status` and its relatives, against a fake node. The command prints two responses: the state of the cluster, and
+// that of the contacted node. `sampleOf()` fills the fields that a fixture omits.
+
+import { assert, assertEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { STATUS_RESPONSE } from "../../../server/platform/http/schemas.ts";
 import { AGENT_UNREACHABLE_TEXT, CLUSTER_RESPONSE } from "../../../server/status/schemas.ts";
-import { fakeProblem, type FakeResponder, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
+import { type FakeIoOptions, fakeProblem, type FakeResponder, maskVolatile } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const MEMBERS = [
-  { id: 1, name: "node1", kind: "database", role: "none", state: "running", raft: "leader", last_contact_ms: 0 },
-  {
-    id: 2,
-    name: "node2",
-    kind: "witness",
-    role: "none",
-    state: "stopped",
-    raft: "follower",
-    last_contact_ms: 12_345,
-  },
-];
+const ESC = "\x1b";
+const RED = `${ESC}[31m`;
+const GREEN = `${ESC}[32m`;
+const CLEAR_SCREEN = `${ESC}[H${ESC}[2J`;
 
-const CLUSTER = sampleOf(CLUSTER_RESPONSE, {
-  name: "c1",
-  leader_id: 1,
-  term: 3,
-  has_quorum: true,
-  paused: false,
-  primary: null,
-  sync: null,
-  members: MEMBERS,
-});
-const STATUS = sampleOf(STATUS_RESPONSE, {
+const CONTACTED_NODE = sampleOf(STATUS_RESPONSE, {
   id: 1,
   name: "node1",
   version: "1.2.3",
@@ -41,189 +27,259 @@ const STATUS = sampleOf(STATUS_RESPONSE, {
   disk_full: false,
   raft: { role: "leader", commit_index: 9, applied_index: 9 },
 });
-const NODE = fakeRoutes({ "GET /v1/cluster": CLUSTER, "GET /v1/status": STATUS });
 
-const STANDBY = {
-  role: "standby",
-  state: "streaming",
-  timeline: 2,
-  lag_bytes: 0,
-  status_message: null,
-  raft: "follower",
-};
-const DATABASE_NODES = [
-  { ...STANDBY, role: "primary", state: "running", raft: "leader" },
-  STANDBY,
-  STANDBY,
-].map((member, index) => ({
-  ...member,
-  id: index + 1,
-  name: `node${index + 1}`,
+const LEADER = {
+  id: 1,
+  name: "node1",
   kind: "database",
-  host: `db${index + 1}`,
-  port: 5432,
-}));
-const HEALTHY = {
-  ...CLUSTER,
+  role: "none",
+  state: "running",
+  raft: "leader",
+  last_contact_ms: 0,
+};
+const DOWN_WITNESS = {
+  id: 2,
+  name: "node2",
+  kind: "witness",
+  role: "none",
+  state: "stopped",
+  raft: "follower",
+  last_contact_ms: 12_345,
+};
+/** A cluster that runs Raft, but no PostgreSQL. */
+const RAFT_CLUSTER = sampleOf(CLUSTER_RESPONSE, {
+  name: "c1",
+  leader_id: 1,
+  term: 3,
+  has_quorum: true,
+  paused: false,
+  primary: null,
+  sync: null,
+  members: [LEADER, DOWN_WITNESS],
+});
+
+/** A database node that is a streaming standby. */
+function standby(id: number): object {
+  return {
+    id,
+    name: `node${id}`,
+    kind: "database",
+    host: `db${id}`,
+    port: 5432,
+    role: "standby",
+    state: "streaming",
+    timeline: 2,
+    lag_bytes: 0,
+    status_message: null,
+    raft: "follower",
+  };
+}
+
+const PRIMARY = { ...standby(1), role: "primary", state: "running", raft: "leader" };
+/** A primary, and two standbys of which one must confirm each commit. */
+const HEALTHY_CLUSTER = {
+  ...RAFT_CLUSTER,
   service: { writable: true, text: "Writable on node1. Survives the loss of one node" },
   primary: { id: 1, epoch: 3, timeline: 2 },
   sync: { mode: "quorum", standbys: [2, 3], required: 1 },
   backup: null,
-  members: DATABASE_NODES,
+  members: [PRIMARY, standby(2), standby(3)],
 };
 
-async function statusOf(cluster: object, ...flags: string[]): Promise<string> {
-  return (await ctl(["status", ...flags], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }))).out;
+function nodeIn(cluster: object): FakeResponder {
+  return fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": CONTACTED_NODE });
 }
 
-Deno.test("status reports a healthy cluster, and shows epochs and terms only with --wide", async (t) => {
-  await assertWording(t, await statusOf(HEALTHY));
-  await assertWording(t, await statusOf(HEALTHY, "--wide"));
+/** Returns what `ctl status` prints for a cluster. */
+async function statusOf(cluster: object, ...flags: string[]): Promise<string> {
+  const { out } = await ctl(["status", ...flags], nodeIn(cluster));
+  return out;
+}
+
+/** Presses Ctrl-C once the command has printed this many lines. */
+function interruptAfterLines(count: number): FakeIoOptions {
+  return {
+    onOut: (out, interrupt) => {
+      const completeLines = out.split("\n").length - 1;
+      if (completeLines >= count) interrupt();
+    },
+  };
+}
+
+Deno.test("status reports a healthy cluster", async (t) => {
+  await assertWording(t, await statusOf(HEALTHY_CLUSTER));
 });
 
-Deno.test("status prints a finding and its remedy below the summary, and does not show a down node as a follower", async (t) => {
-  const dead = {
-    ...DATABASE_NODES[2],
-    role: "none",
-    state: "stopped",
-    status_message: AGENT_UNREACHABLE_TEXT,
-    status_code: "unreachable",
-  };
-  const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
-  const out = await statusOf({ ...HEALTHY, findings, members: [...DATABASE_NODES.slice(0, 2), dead] }, "--wide");
+Deno.test("status --wide adds the details of PostgreSQL and Raft", async (t) => {
+  await assertWording(t, await statusOf(HEALTHY_CLUSTER, "--wide"));
+});
 
-  assertMatch(out, /^.*\n.*node3 does not answer.*Start it\n.*start it\n/);
+const DOWN_NODE3 = {
+  ...standby(3),
+  role: "none",
+  state: "stopped",
+  status_message: AGENT_UNREACHABLE_TEXT,
+  status_code: "unreachable",
+};
+const DEGRADED_CLUSTER = {
+  ...HEALTHY_CLUSTER,
+  members: [PRIMARY, standby(2), DOWN_NODE3],
+  findings: [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }],
+};
+
+Deno.test("status prints a finding with its remedy right below the summary", async () => {
+  const out = await statusOf(DEGRADED_CLUSTER, "--wide");
+
+  const [_summary, finding = "", command = ""] = out.split("\n");
+  assertStringIncludes(finding, "node3 does not answer. Start it");
+  assertStringIncludes(command, "start it");
+});
+
+Deno.test("status does not show a node that is down as a Raft follower", async (t) => {
+  const out = await statusOf(DEGRADED_CLUSTER, "--wide");
+
   assertNotMatch(out, /node3 .*follower/);
   await assertWording(t, out);
 });
 
-Deno.test("status starts with the availability for clients, and notes tags, maintenance and pending restarts", async (t) => {
-  const service = {
-    code: "commits_blocked",
-    writable: false,
-    spare_nodes: 0,
-    text: "Reads work on node 1, commits wait",
-  };
-  const members = [
-    {
-      ...MEMBERS[0],
-      tags: { nofailover: true, nosync: false, cascade_from: null },
-      config: { pending_restart: ["shared_buffers"], error: "no memory" },
-    },
-    { ...MEMBERS[1], maintenance: true },
-  ];
-  const cluster = { ...CLUSTER, service, members };
-  const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }));
+const COMMITS_BLOCKED = {
+  code: "commits_blocked",
+  writable: false,
+  spare_nodes: 0,
+  text: "Reads work on node 1, commits wait",
+};
+
+Deno.test("status starts with the availability for clients", async () => {
+  const out = await statusOf({ ...RAFT_CLUSTER, service: COMMITS_BLOCKED });
 
   const [summary] = out.split("\n");
-  assertEquals(summary, service.text);
+  assertEquals(summary, COMMITS_BLOCKED.text);
+});
+
+Deno.test("status notes each node's tags, maintenance and configuration problems", async (t) => {
+  const tags = { nofailover: true, nosync: false, cascade_from: null };
+  const config = { pending_restart: ["shared_buffers"], error: "no memory" };
+  const members = [{ ...LEADER, tags, config }, { ...DOWN_WITNESS, maintenance: true }];
+
+  const out = await statusOf({ ...RAFT_CLUSTER, service: COMMITS_BLOCKED, members });
+
   await assertWording(t, out);
 });
 
 Deno.test("status names a synchronous standby that was just removed", async () => {
-  assertStringIncludes(await statusOf({ ...HEALTHY, members: DATABASE_NODES.slice(0, 2) }), "node2 or removed node 3");
+  const out = await statusOf({ ...HEALTHY_CLUSTER, members: [PRIMARY, standby(2)] });
+
+  assertStringIncludes(out, "node2 or removed node 3");
 });
 
-Deno.test("status --json prints the API's responses", async () => {
-  const { out } = await ctl(["status", "--json"], NODE);
+Deno.test("status fails without a leader, but still lists the nodes", async (t) => {
+  const { code, out } = await ctl(["status"], nodeIn({ ...RAFT_CLUSTER, leader_id: 0, has_quorum: false }));
 
-  assertEquals(JSON.parse(out), { cluster: CLUSTER, node: STATUS });
-});
-
-Deno.test("status exits 3 without a leader, and still lists the nodes", async (t) => {
-  const leaderless = { ...CLUSTER, leader_id: 0, has_quorum: false };
-  const { code, out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": leaderless, "GET /v1/status": STATUS }));
-
-  assertEquals(code, 3);
+  assertEquals(code, EXIT.noLeader);
   await assertWording(t, out);
 });
 
-Deno.test("status uses colors only when they are enabled", async (t) => {
-  const plain = await ctl(["status"], NODE, { isTerminal: true });
-  const coloured = await ctl(["status"], NODE, { color: true });
+Deno.test("status --json prints the API's responses", async () => {
+  const out = await statusOf(RAFT_CLUSTER, "--json");
 
-  assertEquals(plain.out.includes("\x1b"), false);
-  for (const color of ["\x1b[31m", "\x1b[32m"]) assertStringIncludes(coloured.out, color);
-  await assertWording(t, coloured.out.replaceAll("\x1b", "<ESC>"));
+  assertEquals(JSON.parse(out), { cluster: RAFT_CLUSTER, node: CONTACTED_NODE });
+});
+
+Deno.test("status uses no colors if they are disabled, even on a terminal", async () => {
+  const { out } = await ctl(["status"], nodeIn(RAFT_CLUSTER), { isTerminal: true, color: false });
+
+  assert(!out.includes(ESC));
+});
+
+Deno.test("status colors the states if colors are enabled", async (t) => {
+  const { out } = await ctl(["status"], nodeIn(RAFT_CLUSTER), { color: true });
+
+  assertStringIncludes(out, `${GREEN}running`);
+  assertStringIncludes(out, `${RED}unreachable`);
+  await assertWording(t, out.replaceAll(ESC, "<ESC>"));
 });
 
 Deno.test("status escapes control characters in node names", async () => {
-  const evil = { ...CLUSTER, members: [{ ...MEMBERS[0], name: "a\x1b[2Jb" }] };
-  const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": evil, "GET /v1/status": STATUS }));
+  const out = await statusOf({ ...RAFT_CLUSTER, members: [{ ...LEADER, name: `a${CLEAR_SCREEN}b` }] });
 
-  assertEquals(out.includes("\x1b"), false);
+  assert(!out.includes(ESC));
 });
 
-Deno.test("status --watch writes lines of JSON until Ctrl-C, and exits 130", async () => {
-  const { code, out } = await ctl(["status", "--watch", "50ms"], NODE, {
-    onOut: (text, interrupt) => {
-      if (text.split("\n").length > 3) interrupt();
-    },
-  });
-  const lines = out.trim().split("\n").map((line) => JSON.parse(line));
+/** What a later version of pgraft might send: the fields `region` and `zone`, and a new state. */
+const FUTURE_CLUSTER = {
+  region: "b",
+  ...RAFT_CLUSTER,
+  members: [{ zone: "a", ...RAFT_CLUSTER.members[0], state: "upgrading" }],
+};
 
-  assertEquals(code, 130);
-  assertEquals(lines, Array(3).fill({ time: "1970-01-01T00:00:00.000Z", cluster: CLUSTER, node: STATUS }));
+Deno.test("status shows a state that only a later version knows", async () => {
+  assertStringIncludes(await statusOf(FUTURE_CLUSTER), "upgrading");
 });
 
-Deno.test("status --watch reports a failed request and continues", async () => {
-  const answer: FakeResponder = (seen, count) => count === 1 ? fakeProblem(403, "forbidden") : NODE(seen, count);
-  const { out } = await ctl(["status", "-w0.05"], answer, {
-    onOut: (text, interrupt) => {
-      if (text.split("\n").length > 2) interrupt();
-    },
-  });
+Deno.test("status --json passes on the fields of a later version, in their order", async () => {
+  const { cluster } = JSON.parse(await statusOf(FUTURE_CLUSTER, "--json"));
+
+  assertEquals(JSON.stringify(cluster), JSON.stringify(FUTURE_CLUSTER));
+});
+
+Deno.test("status --watch writes lines of JSON to a pipe until Ctrl-C", async () => {
+  const { code, out } = await ctl(["status", "--watch", "50ms"], nodeIn(RAFT_CLUSTER), interruptAfterLines(3));
+
+  assertEquals(code, EXIT.interrupted);
+  // The tests' clock stands at 0.
+  const update = { time: "1970-01-01T00:00:00.000Z", cluster: RAFT_CLUSTER, node: CONTACTED_NODE };
+  assertEquals(out.trim().split("\n").map((line) => JSON.parse(line)), [update, update, update]);
+});
+
+Deno.test("status --watch continues after it has reported a failed request", async () => {
+  const node: FakeResponder = (request, requestNumber) =>
+    requestNumber === 1 ? fakeProblem(403, "forbidden") : nodeIn(RAFT_CLUSTER)(request, requestNumber);
+
+  const { out } = await ctl(["status", "-w0.05"], node, interruptAfterLines(2));
+
   const [first, second] = out.trim().split("\n").map((line) => JSON.parse(line));
-
   assertEquals(first.error.code, "forbidden");
-  assertEquals(second.cluster, CLUSTER);
+  assertEquals(second.cluster, RAFT_CLUSTER);
 });
 
 Deno.test("node list --watch clears the screen on a terminal", async (t) => {
-  const nodes = { nodes: [{ id: 1, name: "n1", leader: true }] };
-  const { code, out } = await ctl(
-    ["node", "list", "-w"],
-    fakeRoutes({ "GET /v1/nodes": nodes, "GET /v1/cluster": CLUSTER }),
-    { isTerminal: true, onOut: (_out, interrupt) => interrupt() },
-  );
+  const nodes = [{ id: 1, name: "n1", leader: true }];
+  const node = fakeRoutes({ "GET /v1/nodes": { nodes }, "GET /v1/cluster": RAFT_CLUSTER });
 
-  assertEquals(code, 130);
-  assert(out.startsWith("\x1b[H\x1b[2J"));
-  await assertWording(t, out.replaceAll("\x1b", "<ESC>"));
-});
+  const { code, out } = await ctl(["node", "list", "-w"], node, { isTerminal: true, ...interruptAfterLines(1) });
 
-Deno.test("a response that does not fit its schema is refused with the field's name", async (t) => {
-  const malformed = (): Response => Response.json({ revision: "secret" });
-  const read = await ctl(["kv", "get", "k"], malformed);
-  assertEquals([read.code, read.out], [1, ""]);
-  await assertWording(t, maskVolatile(read.err));
-  assertEquals(read.err.includes("secret"), false);
-
-  const change = await ctl(["kv", "put", "k", "v"], () => new Response("{}"));
-  assertEquals(change.code, 4);
-  await assertWording(t, maskVolatile(change.err));
-  assertStringIncludes(change.err, "pgraft ctl raft change ");
-});
-
-Deno.test("status accepts the new fields and states of a later version, and --json prints them", async () => {
-  const members = [{ zone: "a", ...CLUSTER.members[0], state: "upgrading" }];
-  const cluster = { region: "b", ...CLUSTER, members };
-  const node = fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS });
-
-  assertStringIncludes((await ctl(["status"], node)).out, "upgrading");
-  const { out } = await ctl(["status", "--json"], node);
-  assertEquals(JSON.stringify(JSON.parse(out).cluster), JSON.stringify(cluster));
+  assertEquals(code, EXIT.interrupted);
+  assert(out.startsWith(CLEAR_SCREEN));
+  await assertWording(t, out.replaceAll(ESC, "<ESC>"));
 });
 
 Deno.test("health --wait keeps waiting while fault tolerance is unknown", async () => {
   const text = "Writable on node1. Fault tolerance is unknown";
-  const unknown = { ...HEALTHY, service: { code: "fault_tolerance_unknown", writable: true, text } };
-  let polls = 0;
-  const respond: FakeResponder = (seen, count) => {
-    if (seen.path === "/v1/cluster") polls += 1;
-    return fakeRoutes({ "GET /v1/cluster": polls < 3 ? unknown : HEALTHY, "GET /v1/status": STATUS })(seen, count);
-  };
-  const { code, out } = await ctl(["health", "--wait"], respond);
+  const unknown = { ...HEALTHY_CLUSTER, service: { code: "fault_tolerance_unknown", writable: true, text } };
+  const firstPolls = [unknown, unknown];
+  const node: FakeResponder = ({ path }) =>
+    Response.json(path === "/v1/cluster" ? firstPolls.shift() ?? HEALTHY_CLUSTER : CONTACTED_NODE);
 
-  assertEquals([code, out], [0, "Healthy\n"]);
+  const { code, out } = await ctl(["health", "--wait"], node);
+
+  assertEquals(firstPolls, []);
+  assertEquals(code, EXIT.ok);
+  assertEquals(out, "Healthy\n");
+});
+
+Deno.test("a malformed response to a read is reported by its field, without the value", async (t) => {
+  const { code, out, err } = await ctl(["kv", "get", "k"], () => Response.json({ revision: "secret" }));
+
+  assertEquals(code, EXIT.failure);
+  assertEquals(out, "");
+  assert(!err.includes("secret"));
+  await assertWording(t, maskVolatile(err));
+});
+
+Deno.test("a malformed response to a write leaves its outcome unknown", async (t) => {
+  const { code, err } = await ctl(["kv", "put", "k", "v"], () => new Response("{}"));
+
+  assertEquals(code, EXIT.unknown);
+  assertStringIncludes(err, "pgraft ctl raft change ");
+  await assertWording(t, maskVolatile(err));
 });
