@@ -1,12 +1,15 @@
+// `pgraft demo --check` kills the primary of a temporary cluster while a client writes rows, and reports the result.
+
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
+import { EXIT } from "../framework/failure.ts";
 import { systemIo } from "../framework/io.ts";
 import { createPaint } from "../framework/text.ts";
 import { type DemoCheckReport, printReport, reportLines } from "./check_report.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const REPORT: DemoCheckReport = {
+const PASSED: DemoCheckReport = {
   ok: true,
   problems: [],
   postgresql: "PostgreSQL 18.4 from npm",
@@ -24,24 +27,44 @@ const REPORT: DemoCheckReport = {
   rows_twice: 0,
 };
 
+const PROBLEM = "the primary lacks 2 acknowledged rows";
+const FAILED: DemoCheckReport = { ...PASSED, ok: false, problems: [PROBLEM], rows_lost: 2 };
+
+/** Calls `printReport()`, and returns its exit code and its output. */
+async function print(report: DemoCheckReport, options: { json: boolean }): Promise<{ code: number; out: string }> {
+  let out = "";
+  const capture = (text: string | Uint8Array): Promise<void> => {
+    out += text;
+    return Promise.resolve();
+  };
+  const code = await printReport(report, options, { ...systemIo(), color: false, out: capture });
+  return { code, out };
+}
+
 Deno.test("reportLines() shows every figure and the verdict", async (t) => {
-  await assertWording(t, reportLines(REPORT, createPaint(false)).join("\n"));
+  const noColors = createPaint(false);
+
+  await assertWording(t, reportLines(PASSED, noColors).join("\n"));
 });
 
-Deno.test("printReport() returns exit code 1 and prints the problems of a failed check", async () => {
-  const problems = ["the primary lacks 2 acknowledged rows"];
-  const report = { ...REPORT, ok: false, problems, rows_lost: 2 };
-  for (const json of [false, true]) {
-    const output: string[] = [];
-    const io = {
-      ...systemIo(),
-      color: false,
-      out: (text: string | Uint8Array) => Promise.resolve(void output.push(`${text}`)),
-    };
-    assertEquals(await printReport(report, { json }, io), 1);
-    assertStringIncludes(output.join(""), problems.join(""));
+Deno.test("printReport() succeeds for a passed check, in either format", async () => {
+  const asText = await print(PASSED, { json: false });
+  const asJson = await print(PASSED, { json: true });
 
-    if (json) assertEquals(JSON.parse(output.join("")), report);
-    assertEquals(await printReport(REPORT, { json }, io), 0);
-  }
+  assertEquals(asText.code, EXIT.ok);
+  assertEquals(asJson.code, EXIT.ok);
+});
+
+Deno.test("printReport() fails with the problems of a failed check", async () => {
+  const { code, out } = await print(FAILED, { json: false });
+
+  assertEquals(code, EXIT.failure);
+  assertStringIncludes(out, PROBLEM);
+});
+
+Deno.test("printReport() fails with the whole report of a failed check in JSON", async () => {
+  const { code, out } = await print(FAILED, { json: true });
+
+  assertEquals(code, EXIT.failure);
+  assertEquals(JSON.parse(out), FAILED);
 });

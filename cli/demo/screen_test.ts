@@ -1,3 +1,5 @@
+// The terminal screen of `pgraft demo`, in which the user kills and freezes nodes while a test client writes rows.
+
 import { assertEquals } from "@std/assert";
 import * as v from "valibot";
 import { CLUSTER_RESPONSE } from "../../server/status/schemas.ts";
@@ -39,55 +41,72 @@ const SCREEN: DemoScreen = {
   note: "",
 };
 
+const NO_COLORS = createPaint(false);
+
 /** Renders `SCREEN` with some changes, and names the lines that the tests check. */
-function render(changes: Partial<DemoScreen>): Record<"node2" | "writes" | "note", string | undefined> {
-  const lines = renderDemoScreen({ ...SCREEN, ...changes }, createPaint(false));
+function render(changes: Partial<DemoScreen>): Record<"node2" | "testClient" | "note", string | undefined> {
+  const lines = renderDemoScreen({ ...SCREEN, ...changes }, NO_COLORS);
   const [_title, _gap, _tableHeader, _node1, node2, _node3, ...belowTable] = lines;
-  const [_gapAfterTable, writes, _event, note] = belowTable;
-  return { node2, writes, note };
+  const [_gapAfterTable, testClient, _event, note] = belowTable;
+  return { node2, testClient, note };
 }
 
-/** No node responds, no write has succeeded for 1.5 s, and two rows were lost. */
-const OUTAGE: Partial<DemoScreen> = { lost: 2, sinceLastRowMs: 1500, view: null, note: "Wait" };
-
 Deno.test("renderDemoScreen() shows the nodes, each event with its downtime, and the available keys", async (t) => {
-  await assertWording(t, renderDemoScreen(SCREEN, createPaint(false)).join("\n"));
+  await assertWording(t, renderDemoScreen(SCREEN, NO_COLORS).join("\n"));
 });
 
 Deno.test("renderDemoScreen() shows the current note", () => {
-  assertEquals(render(OUTAGE).note, "Wait");
+  const { note } = render({ note: "Wait" });
+
+  assertEquals(note, "Wait");
 });
 
 Deno.test("renderDemoScreen() shows dashes for a node's cluster state when no node responds", () => {
-  const cells = render(OUTAGE).node2?.split(/ +/);
+  const { node2 } = render({ view: null });
 
-  assertEquals(cells, ["2", "running", "-", "-", "-", "-", "-", "127.0.0.1:5432"]);
+  // The demo itself knows the node's ID, whether its process runs, and its address.
+  assertEquals(node2?.split(/ +/), ["2", "running", "-", "-", "-", "-", "-", "127.0.0.1:5432"]);
 });
 
-Deno.test("renderDemoScreen() reports lost rows, unchecked rows and two nodes that are down", async (t) => {
-  // Node 1 is already down.
-  const twoDown = SCREEN.nodes.map((node) => node.id === 2 ? { ...node, condition: "frozen" as const } : node);
+Deno.test("renderDemoScreen() reports an outage that has lost rows", async (t) => {
+  const { testClient } = render({ view: null, sinceLastRowMs: 1500, lost: 2 });
 
-  await assertWording(t, {
-    "rows lost, and no answer": render(OUTAGE).writes,
-    "two nodes down": render({ nodes: twoDown }).note,
-    "rows not checked": render({ lost: null }).writes,
-  });
+  await assertWording(t, testClient);
 });
 
-Deno.test("fitToTerminal() keeps the lines that fit above the cursor's row", () => {
-  // In 8 columns the bold line fits, because escape codes take no space. The next line wraps onto a second row.
-  const lines = ["a", "\x1b[1m12345678\x1b[22m", "1234567890", "b"];
-  const cases = [
-    { columns: 80, rows: 24, keptLines: 4 },
-    { columns: 8, rows: 24, keptLines: 4 },
-    { columns: 80, rows: 4, keptLines: 3 },
-    { columns: 8, rows: 5, keptLines: 3 },
-    { columns: 8, rows: 4, keptLines: 2 },
-    { columns: 80, rows: 1, keptLines: 0 },
-  ];
+Deno.test("renderDemoScreen() says when the rows have not been checked yet", async (t) => {
+  const { testClient } = render({ lost: null });
 
-  for (const { keptLines, ...terminal } of cases) {
-    assertEquals(fitToTerminal(lines, terminal).length, keptLines);
-  }
+  await assertWording(t, testClient);
+});
+
+Deno.test("renderDemoScreen() explains that writes are blocked when a second node is down", async (t) => {
+  const nodes = SCREEN.nodes.map((node) => node.id === 2 ? { ...node, condition: "frozen" as const } : node);
+
+  const { note } = render({ nodes });
+
+  await assertWording(t, note);
+});
+
+Deno.test("fitToTerminal() keeps all lines that fit", () => {
+  assertEquals(fitToTerminal(["a", "b", "c"], { columns: 80, rows: 24 }), ["a", "b", "c"]);
+});
+
+Deno.test("fitToTerminal() leaves the last row to the cursor", () => {
+  assertEquals(fitToTerminal(["a", "b", "c", "d"], { columns: 80, rows: 4 }), ["a", "b", "c"]);
+  assertEquals(fitToTerminal(["a"], { columns: 80, rows: 1 }), []);
+});
+
+Deno.test("fitToTerminal() counts each row of a line that wraps", () => {
+  const lines = ["a", "1234567890", "b"];
+
+  assertEquals(fitToTerminal(lines, { columns: 8, rows: 24 }), lines);
+  assertEquals(fitToTerminal(lines, { columns: 8, rows: 4 }), ["a", "1234567890"]);
+  assertEquals(fitToTerminal(lines, { columns: 8, rows: 3 }), ["a"]);
+});
+
+Deno.test("fitToTerminal() does not count escape codes as columns", () => {
+  const boldLine = "\x1b[1m12345678\x1b[22m";
+
+  assertEquals(fitToTerminal([boldLine], { columns: 8, rows: 2 }), [boldLine]);
 });
