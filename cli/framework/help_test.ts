@@ -1,3 +1,7 @@
+// The help texts, which are generated from the tree of commands. A group, such as `ctl node`, only holds subcommands. A
+// command that exists for compatibility with another tool, such as ramctrl, is hidden, and its `instead` names the
+// preferred command line.
+
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { globSync } from "node:fs";
 import { runMain } from "../../tests/kits/cli/cli_kit.ts";
@@ -7,48 +11,81 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
 import { longOptionName } from "./options.ts";
 import { buildCommandTree } from "../commands.ts";
+import { EXIT } from "./failure.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
 const ROOT = buildCommandTree();
-const MAX_CTL_COMMANDS = 22;
+const COMMANDS = ROOT.list();
+const NO_COLOR = false;
 
-for (const node of ROOT.list()) {
-  const name = `pgraft ${node.definition.path}`.trim();
+/** Every line of the full and of the short help of every command. */
+const HELP_LINES = COMMANDS
+  .flatMap((command) => [fullHelp(command, NO_COLOR), shortHelp(command, NO_COLOR)])
+  .flatMap((text) => text.split("\n"));
 
-  Deno.test(`${name} --help fits ${HELP_WIDTH} columns and shows examples first`, () => {
-    const text = fullHelp(node, false);
+Deno.test(`no line of help is longer than ${HELP_WIDTH} columns`, () => {
+  // An example is not wrapped, so that it can be copied. It has to be short enough.
+  assertEquals(HELP_LINES.filter((line) => line.length > HELP_WIDTH), []);
+});
 
-    for (const line of [...text.split("\n"), ...shortHelp(node, false).split("\n")]) {
-      // A command line to copy is not broken, so it must be short enough.
-      assert(line.length <= HELP_WIDTH, line);
-      assertEquals(line, line.trimEnd());
-    }
-    const examples = text.indexOf("Examples:");
+Deno.test("no line of help ends in whitespace", () => {
+  assertEquals(HELP_LINES.filter((line) => line !== line.trimEnd()), []);
+});
 
-    assert(examples > 0 && examples < text.indexOf(COMMAND_LINE.usageHeading), text);
-    assert(!text.includes("undefined") && !text.includes("null"), text);
-  });
+Deno.test('no help prints a missing value as "undefined" or "null"', () => {
+  assertEquals(HELP_LINES.filter((line) => /undefined|null/.test(line)), []);
+});
 
-  Deno.test(`${name} --help names all of its options and arguments`, () => {
-    const text = fullHelp(node, false);
-    for (const key of Object.keys(node.options)) {
-      assertStringIncludes(text, longOptionName(key));
-    }
-    for (const { type: { placeholder } } of node.args) {
-      assertStringIncludes(text, placeholder);
-    }
-  });
-}
+Deno.test("fullHelp() shows examples before the usage", () => {
+  for (const command of COMMANDS) {
+    const text = fullHelp(command, NO_COLOR);
 
-Deno.test("--help prints to standard output and exits 0 for every command", async () => {
-  for (const { definition } of ROOT.list()) {
-    const { code, out, err } = await runMain([...definition.path.split(" ").filter(Boolean), "--help"]);
-
-    assertEquals([code, err], [0, ""]);
-    assertStringIncludes(out, definition.summary.split(" ")[0] ?? "");
+    const examplesAt = text.indexOf("Examples:");
+    assert(examplesAt > 0, text);
+    assert(examplesAt < text.indexOf(COMMAND_LINE.usageHeading), text);
   }
+});
+
+Deno.test("fullHelp() names all options and arguments of a command", () => {
+  for (const command of COMMANDS) {
+    const text = fullHelp(command, NO_COLOR);
+
+    for (const key of Object.keys(command.options)) assertStringIncludes(text, longOptionName(key));
+    for (const argument of command.args) assertStringIncludes(text, argument.type.placeholder);
+  }
+});
+
+Deno.test("fullHelp() lists each visible subcommand under exactly one heading, where it has headings", () => {
+  for (const command of COMMANDS) {
+    const { headings } = command.definition;
+    if (!headings) continue;
+    const subcommands = command.visibleChildren().map(([word]) => word);
+
+    const text = fullHelp(command, NO_COLOR);
+
+    assertEquals(Object.values(headings).flat().toSorted(), subcommands.toSorted());
+    for (const word of subcommands) assertMatch(text, new RegExp(`^  ${word}\\b`, "m"));
+  }
+});
+
+Deno.test("--help succeeds on standard output for every command", async () => {
+  for (const { definition: { path, summary } } of COMMANDS) {
+    const { code, out, err } = await runMain(`${path} --help`.trim().split(" "));
+
+    assertEquals(code, EXIT.ok, path);
+    assertEquals(err, "", path);
+    // The rest of the summary may be wrapped.
+    const [firstWord = ""] = summary.split(" ");
+    assertStringIncludes(out, firstWord);
+  }
+});
+
+Deno.test("pgraft --help leaves out internal commands", async () => {
+  const { out } = await runMain(["--help"]);
+
+  assertNotMatch(out, /prepare-container|adopt-step/);
 });
 
 Deno.test("help COMMAND prints what COMMAND --help prints", async () => {
@@ -61,91 +98,125 @@ Deno.test("help COMMAND prints what COMMAND --help prints", async () => {
 Deno.test("help suggests the nearest command for an unknown one", async (t) => {
   const { code, out, err } = await runMain(["help", "ctl", "kv", "putt"]);
 
-  assertEquals([code, out], [2, ""]);
+  assertEquals(code, EXIT.usage);
+  assertEquals(out, "");
   await assertWording(t, err);
-});
-
-Deno.test("ctl help all lists the exit codes", async (t) => {
-  const { out } = await runMain(["ctl", "help", "all"]);
-
-  const exitCodes = out.split("\n").filter((line) => /^ +\d+ {2,}/.test(line)).join("\n");
-  assertMatch(exitCodes, /^ +3 /m);
-  await assertWording(t, exitCodes);
 });
 
 Deno.test("a group without a command prints short help", async (t) => {
   const { code, out, err } = await runMain(["ctl", "node"]);
 
-  assertEquals([code, err], [0, ""]);
+  assertEquals(code, EXIT.ok);
+  assertEquals(err, "");
   assertStringIncludes(out, "reinit");
   assertStringIncludes(out, "pgraft ctl node --help");
-  await assertWording(t, out.trimEnd().split("\n").at(-1));
+  const lastLine = out.trimEnd().split("\n").at(-1);
+  await assertWording(t, lastLine);
 });
 
-Deno.test("headings list each visible command exactly once", () => {
-  for (const node of ROOT.list()) {
-    const { headings } = node.definition;
-
-    if (!headings) continue;
-    const words = node.visibleChildren().map(([word]) => word);
-
-    assertEquals(Object.values(headings).flat().sort(), words.toSorted());
-    for (const word of words) assertMatch(fullHelp(node, false), new RegExp(`^  ${word}\\b`, "m"));
-  }
-});
-
-Deno.test("ctl, ctl --help and ctl help show all commands on one screen", async (t) => {
+/** Returns the lines that `pgraft ctl` prints without a command. */
+async function ctlOverview(): Promise<string[]> {
   const { out } = await runMain(["ctl"]);
-  const lines = out.trimEnd().split("\n");
+  return out.trimEnd().split("\n");
+}
 
-  assert(lines.length <= 40 && lines.every((line) => line.length <= 80), out);
-  const commands = lines.filter((line) => /^ {2}[a-z-]+ {2}/.test(line));
-  assertEquals(commands.length, ROOT.find("ctl")?.visibleChildren().length);
-  assert(commands.length <= MAX_CTL_COMMANDS, out);
-  const statusLine = lines.findIndex((line) => line.startsWith("  status "));
-  assert(statusLine > 0, out);
-  await assertWording(t, lines[statusLine - 1]);
-  for (const word of ["--help", "help"]) assertEquals((await runMain(["ctl", word])).out, out);
+/** Matches an indented command, followed by the gap before its summary. */
+const COMMAND_ROW = /^ {2}[a-z-]+ {2}/;
+
+Deno.test("the overview of ctl fits a screen of 80 columns by 40 rows", async () => {
+  const lines = await ctlOverview();
+
+  assert(lines.length <= 40, `${lines.length} lines`);
+  assertEquals(lines.filter((line) => line.length > 80), []);
 });
 
-Deno.test("pgraft --help leaves out internal commands", async () => {
-  assertNotMatch((await runMain(["--help"])).out, /prepare-container|adopt-step/);
+Deno.test("the overview of ctl lists all of its visible commands", async () => {
+  const rows = (await ctlOverview()).filter((line) => COMMAND_ROW.test(line));
+
+  assertEquals(rows.length, ROOT.find("ctl")?.visibleChildren().length);
 });
 
-Deno.test("a help topic lists the equivalents of ramctrl's commands", async () => {
-  assertMatch((await runMain(["ctl", "help", "ramctrl"])).out, /show nodes +pgraft ctl node list\n/);
-  for (const { definition: { instead } } of ROOT.list()) {
+Deno.test("the overview of ctl has at most 22 commands", async () => {
+  const rows = (await ctlOverview()).filter((line) => COMMAND_ROW.test(line));
+
+  assert(rows.length <= 22, rows.join("\n"));
+});
+
+Deno.test("the overview of ctl lists status first among the everyday commands", async (t) => {
+  const lines = await ctlOverview();
+
+  const statusAt = lines.findIndex((line) => line.startsWith("  status "));
+  assert(statusAt > 0, lines.join("\n"));
+  const heading = lines[statusAt - 1];
+  await assertWording(t, heading);
+});
+
+Deno.test("ctl --help and ctl help print the overview of ctl", async () => {
+  const overview = await runMain(["ctl"]);
+
+  assertEquals(await runMain(["ctl", "--help"]), overview);
+  assertEquals(await runMain(["ctl", "help"]), overview);
+});
+
+Deno.test("ctl help all lists the exit codes", async (t) => {
+  const { out } = await runMain(["ctl", "help", "all"]);
+
+  const exitCodeRows = out.split("\n").filter((line) => /^ +\d+ {2,}/.test(line)).join("\n");
+  assertStringIncludes(exitCodeRows, `  ${EXIT.noLeader}  `);
+  await assertWording(t, exitCodeRows);
+});
+
+Deno.test("ctl help ramctrl lists the equivalents of ramctrl's commands", async () => {
+  const { out } = await runMain(["ctl", "help", "ramctrl"]);
+
+  assertMatch(out, /show nodes +pgraft ctl node list\n/);
+});
+
+Deno.test("the preferred command line of each hidden command exists", () => {
+  for (const { definition: { instead } } of COMMANDS) {
     if (instead) assertEquals(findUnknownUsage(instead.split(" ")), null);
   }
 });
 
-Deno.test("messages and help recommend commands by their canonical names, not by aliases", () => {
-  const sources = globSync("{cli,pg,server}/**/*.{ts,js}", { cwd: REPOSITORY_ROOT });
-  const violations = sources.filter((file) => !file.endsWith("_test.ts")).flatMap((file) => {
-    const text = Deno.readTextFileSync(`${REPOSITORY_ROOT}/${file}`);
-    return [...text.matchAll(/pgraft (ctl [a-z-]+)( [a-z-]+)?/g)].flatMap(([advice, first = "", second = ""]) => {
-      const path = ROOT.find(...(first + second).split(" ")) ? first + second : first;
-      const definition = ROOT.find(...path.split(" "))?.definition;
-      // A hidden command's own examples name it.
-      const isNative = !definition ||
-        definition.path === path && (!definition.instead || text.includes(`path: "${path}"`));
-      return isNative ? [] : `${file}: ${advice}; write pgraft ${definition.instead ?? definition.path}`;
-    });
-  });
+/** Finds the mentions of "pgraft ctl WORD [WORD]" in a source text that name an alias or a hidden command. */
+function* findOutdatedAdvice(source: string): Generator<string> {
+  for (const [mention, oneWord = "", nextWord = ""] of source.matchAll(/pgraft (ctl [a-z-]+)( [a-z-]+)?/g)) {
+    // The next word may be a subcommand, or just the rest of the sentence.
+    const twoWords = oneWord + nextWord;
+    const path = ROOT.find(...twoWords.split(" ")) ? twoWords : oneWord;
+    const definition = ROOT.find(...path.split(" "))?.definition;
+    if (!definition) continue;
 
-  assertEquals(violations, []);
+    const isAlias = definition.path !== path;
+    // A hidden command's own examples may name it.
+    const isDefinedHere = source.includes(`path: "${path}"`);
+    if (isAlias || (definition.instead && !isDefinedHere)) {
+      yield `${mention}; write pgraft ${definition.instead ?? definition.path}`;
+    }
+  }
+}
+
+Deno.test("messages and help recommend commands by their canonical names, not by aliases", () => {
+  const files = globSync("{cli,pg,server}/**/*.{ts,js}", { cwd: REPOSITORY_ROOT });
+
+  for (const file of files.filter((file) => !file.endsWith("_test.ts"))) {
+    const advice = [...findOutdatedAdvice(Deno.readTextFileSync(`${REPOSITORY_ROOT}/${file}`))];
+    assertEquals(advice, [], file);
+  }
 });
 
 Deno.test("a usage error points to --help on standard error", async (t) => {
   const { code, out, err } = await runMain(["ctl", "node", "lst"]);
 
-  assertEquals([code, out], [2, ""]);
-  await assertWording(t, err);
+  assertEquals(code, EXIT.usage);
+  assertEquals(out, "");
   assertStringIncludes(err, "pgraft ctl node --help");
+  await assertWording(t, err);
 });
 
 Deno.test("a usage error escapes terminal control characters", async () => {
   const { err } = await runMain(["ctl\x1b[2J\x9b"]);
 
-  assertEquals(err.includes("\x1b") || err.includes("\x9b"), false);
+  assert(!err.includes("\x1b"));
+  assert(!err.includes("\x9b"));
 });

@@ -1,156 +1,230 @@
+// Parses command lines against pgraft's real tree of commands. A group, such as `ctl kv`, only holds subcommands. Some
+// commands, such as `ctl failover`, both run alone and have subcommands.
+
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { buildCommandTree } from "../commands.ts";
-import { parseCommandLine } from "./parse.ts";
+import { parseCommandLine, type ParsedCommandLine } from "./parse.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
 const ROOT = buildCommandTree();
+/** The path of the program itself, at the root of the tree. */
+const PROGRAM = "";
 
-/** Parses a command line, and summarizes the result: its kind, the command, and the arguments of a run. */
-function summarize(line: readonly string[], env = {}): string {
-  const result = parseCommandLine(ROOT, line, env);
-  switch (result.kind) {
-    case "run":
-      return `run ${result.node.definition.path} ${JSON.stringify(result.args)}`;
-    case "usage_error":
-      return `wrong in "${result.node.definition.path}"`;
-    case "help":
-    case "group":
-      return `${result.kind} ${result.node.definition.path}`;
-    case "version":
-      return "version";
+/** Parses a line, or the words of one. */
+function parse(line: string | string[], env = {}): ParsedCommandLine {
+  return parseCommandLine(ROOT, typeof line === "string" ? line.split(" ") : line, env);
+}
+
+/** Returns what a line asks for, and of which command. */
+function intentOf(line: string | string[]): { kind: string; command: string } {
+  const { kind, node } = parse(line);
+  return { kind, command: node.definition.path };
+}
+
+/** Parses a line that must run a command. */
+function parseRun(line: string | string[], env = {}): Extract<ParsedCommandLine, { kind: "run" }> {
+  const result = parse(line, env);
+  assert(result.kind === "run", `"${line}" is parsed as ${result.kind}`);
+  return result;
+}
+
+/** Returns the command that a line runs, with its arguments. */
+function callOf(line: string | string[]): { command: string; args: unknown } {
+  const { node, args } = parseRun(line);
+  return { command: node.definition.path, args };
+}
+
+// Commands and arguments
+
+Deno.test("parseCommandLine() selects the group if no command follows", () => {
+  assertEquals(intentOf([]), { kind: "group", command: PROGRAM });
+  assertEquals(intentOf("ctl kv"), { kind: "group", command: "ctl kv" });
+});
+
+Deno.test("parseCommandLine() selects the help of the command that precedes --help or -h", () => {
+  assertEquals(intentOf("-h"), { kind: "help", command: PROGRAM });
+  assertEquals(intentOf("ctl kv --help"), { kind: "help", command: "ctl kv" });
+  assertEquals(intentOf("ctl kv put --help"), { kind: "help", command: "ctl kv put" });
+  assertEquals(intentOf("serve --node-id 1 -h"), { kind: "help", command: "serve" });
+});
+
+Deno.test("parseCommandLine() recognizes --version and -V", () => {
+  assertEquals(parse("--version").kind, "version");
+  assertEquals(parse("-V").kind, "version");
+});
+
+Deno.test("parseCommandLine() names the arguments of a command", () => {
+  assertEquals(callOf("ctl kv put k v"), { command: "ctl kv put", args: { key: "k", value: "v" } });
+});
+
+Deno.test("parseCommandLine() resolves an alias", () => {
+  assertEquals(callOf("ctl kv set k v"), { command: "ctl kv put", args: { key: "k", value: "v" } });
+  assertEquals(callOf("ctl node ls"), { command: "ctl node list", args: { node: null } });
+  assertEquals(callOf("ctl show nodes"), { command: "ctl node list", args: { node: null } });
+});
+
+Deno.test("parseCommandLine() accepts a shared option before a subcommand", () => {
+  assertEquals(callOf("ctl -j kv get k"), { command: "ctl kv get", args: { key: "k" } });
+  assertEquals(callOf("ctl failover -t 5 pause"), { command: "ctl failover pause", args: {} });
+});
+
+Deno.test("parseCommandLine() takes no word after -- for an option", () => {
+  assertEquals(parseRun("ctl kv put -- -k --json").args, { key: "-k", value: "--json" });
+});
+
+Deno.test("parseCommandLine() takes no word after -- for a subcommand", () => {
+  assertEquals(callOf("ctl sql -- query -l"), { command: "ctl sql", args: { rest: ["query", "-l"] } });
+});
+
+Deno.test("parseCommandLine() takes a lone hyphen for an argument", () => {
+  assertEquals(parseRun("ctl kv put k -").args, { key: "k", value: "-" });
+});
+
+Deno.test('parseCommandLine() takes "true" after a flag for an argument', () => {
+  assertEquals(parseRun("ctl kv put k --json true").args, { key: "k", value: "true" });
+});
+
+Deno.test("parseCommandLine() leaves numbers as they are written", () => {
+  assertEquals(parseRun("ctl kv put 007 1e3").args, { key: "007", value: "1e3" });
+});
+
+Deno.test("parseCommandLine() accepts an empty argument", () => {
+  assertEquals(parseRun(["ctl", "kv", "put", "k", ""]).args, { key: "k", value: "" });
+});
+
+Deno.test("parseCommandLine() passes unknown options on to a command that parses its own", () => {
+  assertEquals(callOf("serve --node-id 1 --check"), { command: "serve", args: { settings: ["--node-id", "1"] } });
+});
+
+Deno.test("parseCommandLine() accepts every help example that has no shell syntax", () => {
+  const examples = ROOT.list().flatMap(({ definition }) => Object.keys(definition.examples));
+  const shellSyntax = /[|$'<>~]/;
+
+  for (const example of examples.filter((line) => !shellSyntax.test(line))) {
+    const [program, ...args] = example.split(" ");
+    assertEquals(program, "pgraft");
+    assertEquals(parse(args).kind, "run", example);
   }
-}
+});
 
-/** Returns the parsed value of one option, or the summary of the failure. */
-function optionOf(line: readonly string[], key: string, env = {}): unknown {
-  const result = parseCommandLine(ROOT, line, env);
-  return result.kind === "run" ? result.options[key] : summarize(line, env);
-}
+// Usage errors. `command` is the one that was reached, whose help the error points to.
 
-const PUT = ["ctl", "kv", "put"];
+const USAGE_ERRORS = [
+  { name: "suggests a similar command", line: "clt", command: PROGRAM },
+  { name: "suggests nothing if no command is similar", line: "zzzzzzzz", command: PROGRAM },
+  { name: "suggests a similar subcommand", line: "ctl node lits", command: "ctl node" },
+  { name: "suggests a subcommand of a runnable command", line: "ctl health docter", command: "ctl health" },
+  { name: "does not mistake a property of Object.prototype for a command", line: "constructor", command: PROGRAM },
+  { name: "rejects a subcommand after an argument", line: "ctl failover 2 status", command: "ctl failover" },
+  { name: "rejects a subcommand after a named argument", line: "ctl restart --node 2 cancel", command: "ctl restart" },
 
-const COMMAND_LINES: Array<[string, string[], string]> = [
-  ["shows short help of the program", [], "group "],
-  ["shows short help of a group", ["ctl", "kv"], "group ctl kv"],
-  ["shows help of the program", ["-h"], "help "],
-  ["shows help of a group", ["ctl", "kv", "--help"], "help ctl kv"],
-  ["shows help of a command", [...PUT, "--help"], "help ctl kv put"],
-  ["shows help of a command with flags of its own", ["serve", "--node-id", "1", "-h"], "help serve"],
-  ["shows the version", ["--version"], "version"],
-  ["shows the version by its letter", ["-V"], "version"],
-  ["takes an argument", [...PUT, "k", "v"], 'run ctl kv put {"key":"k","value":"v"}'],
-  ["accepts an alias", ["ctl", "kv", "set", "k", "v"], 'run ctl kv put {"key":"k","value":"v"}'],
-  ["accepts an alias from another group", ["ctl", "show", "nodes"], 'run ctl node list {"node":null}'],
-  ["accepts an alias within a group", ["ctl", "node", "ls"], 'run ctl node list {"node":null}'],
-  ["accepts options before a subcommand", ["ctl", "-j", "kv", "get", "k"], 'run ctl kv get {"key":"k"}'],
-  ["takes no option after --", [...PUT, "--", "-k", "--json"], 'run ctl kv put {"key":"-k","value":"--json"}'],
-  ["treats a lone hyphen as an argument", [...PUT, "k", "-"], 'run ctl kv put {"key":"k","value":"-"}'],
-  [
-    "treats true after a flag as an argument",
-    [...PUT, "k", "--json", "true"],
-    'run ctl kv put {"key":"k","value":"true"}',
-  ],
-  ["leaves numbers as they are written", [...PUT, "007", "1e3"], 'run ctl kv put {"key":"007","value":"1e3"}'],
-  ["takes an empty value", [...PUT, "k", ""], 'run ctl kv put {"key":"k","value":""}'],
-  [
-    "passes unknown options on to a command that parses its own",
-    ["serve", "--node-id", "1", "--check"],
-    'run serve {"settings":["--node-id","1"]}',
-  ],
-  ["does not take a non-numeric word as the value of --watch", ["ctl", "status", "-w", "x"], 'wrong in "ctl status"'],
-  ["suggests a similar command", ["clt"], 'wrong in ""'],
-  ["suggests nothing if no command is similar", ["zzzzzzzz"], 'wrong in ""'],
-  ["suggests a similar subcommand", ["ctl", "node", "lits"], 'wrong in "ctl node"'],
-  ["suggests a similar option", ["ctl", "status", "--jsn"], 'wrong in "ctl status"'],
-  ["rejects an unknown letter among combined short options", ["ctl", "status", "-jZ"], 'wrong in "ctl status"'],
-  ["refuses a value where none belongs", ["ctl", "status", "--json=no"], 'wrong in "ctl status"'],
-  ["asks for a missing value", ["ctl", "status", "--timeout"], 'wrong in "ctl status"'],
-  ["takes no option for a value", ["ctl", "status", "--timeout", "--json"], 'wrong in "ctl status"'],
-  ["refuses a value twice", ["ctl", "status", "-t1", "-t2"], 'wrong in "ctl status"'],
-  ["asks for a missing argument", ["ctl", "kv", "get"], 'wrong in "ctl kv get"'],
-  ["refuses one argument too many", ["ctl", "kv", "get", "a", "b"], 'wrong in "ctl kv get"'],
-  ["refuses a wrong argument", ["ctl", "node", "remove", "0"], 'wrong in "ctl node remove"'],
-  ["asks for a missing option", ["ctl", "token", "create", "a"], 'wrong in "ctl token create"'],
-  ["refuses an option before its command", ["--json", "ctl"], 'wrong in ""'],
-  ["takes a shared option before a subcommand", ["ctl", "failover", "-t", "5", "pause"], "run ctl failover pause {}"],
-  [
-    "refuses the parent's option for a subcommand",
-    ["ctl", "restart", "--all", "cancel"],
-    'wrong in "ctl restart cancel"',
-  ],
-  ["refuses a subcommand after an argument", ["ctl", "failover", "2", "status"], 'wrong in "ctl failover"'],
-  [
-    "refuses a subcommand after a named argument",
-    ["ctl", "restart", "--node", "2", "cancel"],
-    'wrong in "ctl restart"',
-  ],
-  ["takes no subcommand after --", ["ctl", "sql", "--", "query", "-l"], 'run ctl sql {"rest":["query","-l"]}'],
-  ["suggests a subcommand of a runnable command", ["ctl", "health", "docter"], 'wrong in "ctl health"'],
-  ["does not mistake a property of Object.prototype for a command", ["constructor"], 'wrong in ""'],
+  { name: "asks for a missing argument", line: "ctl kv get", command: "ctl kv get" },
+  { name: "rejects one argument too many", line: "ctl kv get a b", command: "ctl kv get" },
+  { name: "rejects an invalid argument", line: "ctl node remove 0", command: "ctl node remove" },
+
+  { name: "suggests a similar option", line: "ctl status --jsn", command: "ctl status" },
+  { name: "rejects an unknown letter among combined short options", line: "ctl status -jZ", command: "ctl status" },
+  { name: "asks for a required option", line: "ctl token create a", command: "ctl token create" },
+  { name: "rejects an option before its command", line: "--json ctl", command: PROGRAM },
+  { name: "rejects an option of the parent", line: "ctl restart --all cancel", command: "ctl restart cancel" },
+  { name: "rejects an option that is given twice", line: "ctl status -t1 -t2", command: "ctl status" },
+
+  { name: "rejects a value for a flag", line: "ctl status --json=no", command: "ctl status" },
+  { name: "asks for a missing value", line: "ctl status --timeout", command: "ctl status" },
+  { name: "does not take an option for a value", line: "ctl status --timeout --json", command: "ctl status" },
+  { name: "takes only a number for the optional value of -w", line: "ctl status -w x", command: "ctl status" },
 ];
 
-for (const [name, line, want] of COMMAND_LINES) {
+for (const { name, line, command } of USAGE_ERRORS) {
   Deno.test(`parseCommandLine() ${name}`, async (t) => {
-    assertEquals(summarize(line), want);
-    const result = parseCommandLine(ROOT, line, {});
-    if (result.kind === "usage_error") await assertWording(t, result.message);
+    const result = parse(line);
+
+    assert(result.kind === "usage_error", result.kind);
+    assertEquals(result.node.definition.path, command);
+    await assertWording(t, result.message);
   });
 }
 
-const STATUS = ["ctl", "status"];
-const api = (hostPort: string, scheme: string | null = null): unknown => ({ hostPort, scheme });
+// Options, with `ctl status` as the example. Times are parsed to milliseconds.
 
-const options: Array<[name: string, line: string[], key: string, want: unknown]> = [
-  ["a default", STATUS, "timeout", 10_000],
-  ["seconds", [...STATUS, "--timeout", "3"], "timeout", 3000],
-  ["a unit", [...STATUS, "--timeout=500ms"], "timeout", 500],
-  ["a value attached to a short option", [...STATUS, "-t5"], "timeout", 5000],
-  ["a value after a short option and =", [...STATUS, "-t=5"], "timeout", 5000],
-  ["a value after combined short options", [...STATUS, "-jqt5"], "timeout", 5000],
-  ["combined short flags", [...STATUS, "-jqt5"], "quiet", true],
-  ["a flag that is not given", STATUS, "json", false],
-  ["no --watch", STATUS, "watch", null],
-  ["--watch alone", [...STATUS, "--watch"], "watch", 2000],
-  ["--watch before a flag", [...STATUS, "-w", "-j"], "watch", 2000],
-  ["--watch with seconds", [...STATUS, "--watch", "5"], "watch", 5000],
-  ["--watch with a fraction", [...STATUS, "-w0.5"], "watch", 500],
-  ["one address", [...STATUS, "--api", "h:1"], "api", [api("h:1")]],
-  ["an address without a port", [...STATUS, "--api", "h"], "api", [api("h:8008")]],
-  ["a URL", [...STATUS, "--api", "https://[::1]:1/"], "api", [api("[::1]:1", "https")]],
-  ["many addresses", [...STATUS, "--api", "a:1, b:2", "--api=c:3"], "api", [api("a:1"), api("b:2"), api("c:3")]],
-];
-
-for (const [name, line, key, want] of options) {
-  Deno.test(`parseCommandLine() reads ${name}`, () => {
-    assertEquals(optionOf(line, key), want);
-  });
+function optionsOf(line: string | string[], env = {}): Readonly<Record<string, unknown>> {
+  return parseRun(line, env).options;
 }
 
-Deno.test("parseCommandLine() takes the environment only where no option is given", () => {
-  const env = { PGRAFT_API: "env:1" };
+/** The parsed form of an address of --api that is not a URL. */
+function address(hostPort: string): object {
+  return { hostPort, scheme: null };
+}
 
-  assertEquals(optionOf(STATUS, "api", env), [api("env:1")]);
-  assertEquals(optionOf([...STATUS, "--api", "a:1"], "api", env), [api("a:1")]);
-  assertEquals(optionOf(STATUS, "api", { PGRAFT_API: "" }), []);
+Deno.test("parseCommandLine() gives each absent option its default", () => {
+  const { timeout, json, watch } = optionsOf("ctl status");
+
+  assertEquals(timeout, 10_000);
+  assertEquals(json, false);
+  assertEquals(watch, null);
+});
+
+Deno.test("parseCommandLine() reads a time in seconds, unless it has a unit", () => {
+  assertEquals(optionsOf("ctl status --timeout 3")["timeout"], 3000);
+  assertEquals(optionsOf("ctl status --timeout=500ms")["timeout"], 500);
+});
+
+Deno.test("parseCommandLine() reads a value that is attached to a short option", () => {
+  assertEquals(optionsOf("ctl status -t5")["timeout"], 5000);
+  assertEquals(optionsOf("ctl status -t=5")["timeout"], 5000);
+});
+
+Deno.test("parseCommandLine() reads combined short options", () => {
+  const { json, quiet, timeout } = optionsOf("ctl status -jqt5");
+
+  assertEquals(json, true);
+  assertEquals(quiet, true);
+  assertEquals(timeout, 5000);
+});
+
+Deno.test("parseCommandLine() gives --watch an interval of 2 s if no value follows", () => {
+  assertEquals(optionsOf("ctl status --watch")["watch"], 2000);
+  assertEquals(optionsOf("ctl status -w -j")["watch"], 2000);
+});
+
+Deno.test("parseCommandLine() reads the optional value of --watch", () => {
+  assertEquals(optionsOf("ctl status --watch 5")["watch"], 5000);
+  assertEquals(optionsOf("ctl status -w0.5")["watch"], 500);
+});
+
+Deno.test("parseCommandLine() reads an address, whose default port is 8008", () => {
+  assertEquals(optionsOf("ctl status --api h:1")["api"], [address("h:1")]);
+  assertEquals(optionsOf("ctl status --api h")["api"], [address("h:8008")]);
+});
+
+Deno.test("parseCommandLine() reads a URL as an address", () => {
+  assertEquals(optionsOf("ctl status --api https://[::1]:1/")["api"], [{ hostPort: "[::1]:1", scheme: "https" }]);
+});
+
+Deno.test("parseCommandLine() collects addresses from lists and repeated options", () => {
+  const { api } = optionsOf(["ctl", "status", "--api", "a:1, b:2", "--api=c:3"]);
+
+  assertEquals(api, [address("a:1"), address("b:2"), address("c:3")]);
+});
+
+Deno.test("parseCommandLine() takes an absent option from its environment variable", () => {
+  assertEquals(optionsOf("ctl status", { PGRAFT_API: "env:1" })["api"], [address("env:1")]);
+});
+
+Deno.test("parseCommandLine() prefers an option to its environment variable", () => {
+  assertEquals(optionsOf("ctl status --api a:1", { PGRAFT_API: "env:1" })["api"], [address("a:1")]);
+});
+
+Deno.test("parseCommandLine() ignores an empty environment variable", () => {
+  assertEquals(optionsOf("ctl status", { PGRAFT_API: "" })["api"], []);
 });
 
 Deno.test("parseCommandLine() names an environment variable with an invalid value", async (t) => {
-  const result = parseCommandLine(ROOT, STATUS, { PGRAFT_API: "a:b:c" });
+  const result = parse("ctl status", { PGRAFT_API: "a:b:c" });
 
   assert(result.kind === "usage_error");
   assertStringIncludes(result.message, "PGRAFT_API");
   await assertWording(t, result.message);
-});
-
-Deno.test("every help example without shell syntax parses", () => {
-  for (const { definition } of ROOT.list()) {
-    for (const line of Object.keys(definition.examples)) {
-      const [program, ...args] = line.split(" ");
-      if (/[|$'<>~]/.test(line)) continue;
-      assertEquals(program, "pgraft");
-      assertEquals(summarize(args).split(" ")[0], "run", line);
-    }
-  }
 });

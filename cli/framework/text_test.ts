@@ -6,7 +6,7 @@ Deno.test("wrapText() leaves a line that fits unchanged", () => {
   assertEquals(wrapText("", 20), [""]);
 });
 
-Deno.test("wrapText() breaks at spaces and keeps the indentation", () => {
+Deno.test("wrapText() breaks at spaces, with the indentation of the first line", () => {
   assertEquals(wrapText("  aa bb cc", 7), ["  aa bb", "  cc"]);
 });
 
@@ -14,19 +14,34 @@ Deno.test("wrapText() leaves a word that is longer than a line whole", () => {
   assertEquals(wrapText("a bbbbbbbb c", 4), ["a", "bbbbbbbb", "c"]);
 });
 
-Deno.test("escapeLine() escapes control characters and bidirectional overrides, but not other Unicode", () => {
-  assertEquals(escapeLine("a\x1b[1m\n\t\x9b\u202eb é 日"), "a\\u001b[1m\\u000a\\u0009\\u009b\\u202eb é 日");
+Deno.test("escapeLine() escapes control characters", () => {
+  assertEquals(escapeLine("a\x1b[1m\n\t\x9b"), String.raw`a\u001b[1m\u000a\u0009\u009b`);
 });
 
-Deno.test("escapeLines() leaves line feeds and tabs", () => {
+Deno.test("escapeLine() escapes a bidirectional override, which would reverse the text after it", () => {
+  assertEquals(escapeLine("a\u202eb"), String.raw`a\u202eb`);
+});
+
+Deno.test("escapeLine() leaves other Unicode unchanged", () => {
+  assertEquals(escapeLine("é 日"), "é 日");
+});
+
+Deno.test("escapeLines() escapes control characters other than line feeds and tabs", () => {
   assertEquals(escapeLines("a\n\tb\r\x07"), "a\n\tb\\u000d\\u0007");
 });
 
-Deno.test("createPaint() adds color codes only when enabled", () => {
-  assertEquals(createPaint(true)("red", "x"), "\x1b[31mx\x1b[39m");
-  assertEquals(createPaint(false)("red", "x"), "x");
+Deno.test("quoteInput() quotes a text as JSON does", () => {
+  assertEquals(quoteInput('a"\né'), '"a\\"\\né"');
 });
 
-Deno.test("quoteInput() escapes C1 controls and bidirectional overrides too", () => {
-  assertEquals(quoteInput('a"\n\x7f\x9b\u202eé'), '"a\\"\\n\\u007f\\u009b\\u202eé"');
+Deno.test("quoteInput() also escapes the control characters and overrides that JSON allows", () => {
+  assertEquals(quoteInput("\x7f\x9b\u202e"), String.raw`"\u007f\u009b\u202e"`);
+});
+
+Deno.test("createPaint() adds color codes only when enabled", () => {
+  const colored = createPaint(true);
+  const plain = createPaint(false);
+
+  assertEquals(colored("red", "x"), "\x1b[31mx\x1b[39m");
+  assertEquals(plain("red", "x"), "x");
 });
