@@ -1,56 +1,73 @@
+// A `StopListener` turns OS signals and uncaught errors into the shutdown of a temporary cluster. It aborts `signal` to
+// request a graceful stop, and `forceSignal` for an immediate one. The tests signal their own process.
+
 import { assert, assertEquals } from "@std/assert";
+import { setTimeout as delay } from "node:timers/promises";
 import { StopListener } from "./stop_listener.ts";
 
-async function withListener(run: (listener: StopListener) => Promise<void>): Promise<void> {
-  using listener = new StopListener();
-  await run(listener);
-}
+const TIMEOUT_MS = 10_000;
 
-const WAIT_MS = 10_000;
-
-/** With a deadline, which also keeps the event loop alive: listening for signals does not. */
+/** Waits until a signal is aborted. The timeout also keeps the event loop alive, as listening for signals does not. */
 async function whenAborted(signal: AbortSignal): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();
-  const timer = setTimeout(() => reject(new Error("Never aborted")), WAIT_MS);
+  const timer = setTimeout(() => reject(new Error("Never aborted")), TIMEOUT_MS);
   if (signal.aborted) resolve();
   signal.addEventListener("abort", () => resolve(), { once: true });
   await promise.finally(() => clearTimeout(timer));
 }
 
-Deno.test("StopListener requests a graceful stop on the first signal, and a forced one on the second", () =>
-  withListener(async (listener) => {
-    const { signal, forceSignal } = listener;
+function throwUncaught(message: string): void {
+  setTimeout(() => {
+    throw new Error(message);
+  }, 0);
+}
 
-    Deno.kill(Deno.pid, "SIGHUP");
-    await whenAborted(signal);
-    assert(!forceSignal.aborted);
+Deno.test("StopListener requests a graceful stop on the first signal", async () => {
+  using listener = new StopListener();
 
-    Deno.kill(Deno.pid, "SIGHUP");
-    await whenAborted(forceSignal);
-    assertEquals(listener.failure, null);
-  }));
+  Deno.kill(Deno.pid, "SIGHUP");
 
-Deno.test("StopListener requests a graceful stop on an uncaught error, and keeps the first error", () =>
-  withListener(async (listener) => {
-    const { signal, forceSignal } = listener;
+  await whenAborted(listener.signal);
+  assert(!listener.forceSignal.aborted);
+});
 
-    setTimeout(() => {
-      throw new Error("thrown by a timer");
-    }, 0);
-    await whenAborted(signal);
-    Promise.reject(new Error("of no interest any more"));
-    await new Promise((resolve) => setTimeout(resolve, 0));
+Deno.test("StopListener forces the stop on the second signal", async () => {
+  using listener = new StopListener();
+  Deno.kill(Deno.pid, "SIGHUP");
+  await whenAborted(listener.signal);
 
-    assertEquals(listener.failure?.message, "thrown by a timer");
-    assert(!forceSignal.aborted);
-  }));
+  Deno.kill(Deno.pid, "SIGHUP");
 
-Deno.test("StopListener requests a graceful stop on an unhandled rejection", () =>
-  withListener(async (listener) => {
-    const { signal } = listener;
+  await whenAborted(listener.forceSignal);
+  assertEquals(listener.failure, null);
+});
 
-    Promise.reject(new Error("rejected"));
-    await whenAborted(signal);
+Deno.test("StopListener requests a graceful stop on an uncaught error", async () => {
+  using listener = new StopListener();
 
-    assertEquals(listener.failure?.message, "rejected");
-  }));
+  throwUncaught("thrown by a timer");
+
+  await whenAborted(listener.signal);
+  assertEquals(listener.failure?.message, "thrown by a timer");
+});
+
+Deno.test("StopListener requests a graceful stop on an unhandled rejection", async () => {
+  using listener = new StopListener();
+
+  Promise.reject(new Error("rejected"));
+
+  await whenAborted(listener.signal);
+  assertEquals(listener.failure?.message, "rejected");
+});
+
+Deno.test("StopListener ignores a second error", async () => {
+  using listener = new StopListener();
+  throwUncaught("first");
+  await whenAborted(listener.signal);
+
+  Promise.reject(new Error("second"));
+  await delay(0); // Lets the runtime report the rejection.
+
+  assertEquals(listener.failure?.message, "first");
+  assert(!listener.forceSignal.aborted);
+});
