@@ -1,50 +1,64 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+// How `pgraft serve` reads its settings. With --check, it prints them in the format of pgraft.conf instead of starting.
+
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain } from "../../tests/kits/cli/cli_kit.ts";
 import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
+import { EXIT } from "../framework/failure.ts";
 
-const NODE = [
+const MINIMAL_SETTINGS = [
   "--node-id=1",
   "--cluster-members=1@127.0.0.1:7400",
   "--raft-listen=127.0.0.1:7400",
   "--postgresql-managed=false",
 ];
 
-Deno.test("serve --check prints every setting with its source, and runs nothing", async () => {
-  const { code, out, err } = await runMain(["serve", ...NODE, "--check"]);
+Deno.test("serve --check prints the settings, with their sources as comments", async () => {
+  const { code, out, err } = await runMain(["serve", ...MINIMAL_SETTINGS, "--check"]);
 
-  assertEquals([code, err], [0, ""]);
+  assertEquals(code, EXIT.ok);
+  assertEquals(err, "");
   assertStringIncludes(out, "[raft]");
   assertStringIncludes(out, "; --raft-listen");
 });
 
-Deno.test("serve --check exits 2 for an unknown setting, and suggests the nearest", async () => {
+Deno.test("serve --check suggests the nearest setting for an unknown one", async () => {
   const { code, out } = await runMain(["serve", "--check", "--node-di=1"]);
 
-  assertEquals(code, 2);
-  assertStringIncludes(COMMAND_LINE.suggestion.exec(out)?.[1] ?? "", "--node-id");
+  assertEquals(code, EXIT.usage);
+  const [_match, suggestion = ""] = COMMAND_LINE.suggestion.exec(out) ?? [];
+  assertStringIncludes(suggestion, "--node-id");
 });
 
-Deno.test("serve exits 2 for an invalid value, and reports it on standard error", async () => {
+Deno.test("serve reports an invalid value on standard error", async () => {
   const { code, out, err } = await runMain(["serve", "--node-id", "x"]);
 
-  assertEquals([code, out], [2, ""]);
+  assertEquals(code, EXIT.usage);
+  assertEquals(out, "");
   assertStringIncludes(err, "--node-id");
 });
 
-Deno.test("serve reads settings from the environment, and ignores the variables of ctl", async () => {
-  const { code, out } = await runMain(["serve", "--check", ...NODE], {
-    env: { PGRAFT_NODE_NAME: "n9", PGRAFT_API: "h:1", PGRAFT_TOKEN_FILE: "/t", PGRAFT_CA_FILE: "/c" },
-  });
+Deno.test("serve reads a setting from the environment", async () => {
+  const env = { PGRAFT_NODE_NAME: "n9" };
 
-  assertEquals(code, 0);
+  const { code, out } = await runMain(["serve", "--check", ...MINIMAL_SETTINGS], { env });
+
+  assertEquals(code, EXIT.ok);
   assertStringIncludes(out, "name = n9");
-  assertEquals(out.includes("warning"), false);
 });
 
-Deno.test("serve --help lists the settings", async () => {
+Deno.test("serve does not warn of the environment variables of ctl as unknown settings", async () => {
+  const env = { PGRAFT_API: "h:1", PGRAFT_TOKEN_FILE: "/t", PGRAFT_CA_FILE: "/c" };
+
+  const { code, out } = await runMain(["serve", "--check", ...MINIMAL_SETTINGS], { env });
+
+  assertEquals(code, EXIT.ok);
+  assert(!out.includes("warning"), out);
+});
+
+Deno.test("serve --help lists the settings with their environment variables", async () => {
   const { code, out } = await runMain(["serve", "--help"]);
 
-  assertEquals(code, 0);
+  assertEquals(code, EXIT.ok);
   assertStringIncludes(out, "--raft-election-timeout");
   assertStringIncludes(out, "PGRAFT_RAFT_ELECTION_TIMEOUT");
 });

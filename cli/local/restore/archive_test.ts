@@ -1,7 +1,16 @@
-import { assertEquals, assertMatch, assertThrows } from "@std/assert";
+// `pgraft archive` reads a backup repository without a running node. Each test gets a repository with one archive: the
+// base backups and the WAL of one cluster. It has a full backup "0", an incremental backup "1", and this WAL:
+//
+//     segment      1          2          3          4
+//     timeline 2   ===========+==|                        abandoned 80 bytes after FORK_LSN
+//     timeline 4              +=====================|     up to END_LSN
+//
+// Timeline 3 was begun, but never written to.
+
+import { assert, assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
-import { listNames, pathExists, present } from "../../../base/mod.ts";
+import { formatLsn, listNames, pathExists, present } from "../../../base/mod.ts";
 import {
   backupKeys,
   createCatalogEntry,
@@ -25,46 +34,41 @@ import { type CliResult, runMain } from "../../../tests/kits/cli/cli_kit.ts";
 import { backupDay, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { FormatReader } from "../../../tests/kits/pg/archive/format_reader.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
-
-const unreadableArchiveMessage = (object: string): RegExp => new RegExp(`${object} is corrupted|catalog/1 is missing`);
+import { EXIT } from "../../framework/failure.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const ID = "20270103-020000-0a1b2c3d";
-const SEGMENT = 1024 * 1024;
-const FORK_LSN = 2 * SEGMENT + 800;
-const END_LSN = 4 * SEGMENT + 160;
-/** Timeline 3 never opened, and timeline 2 has archived beyond the fork. */
-const HISTORY = [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 8 }, { timeline: 4, beginLsn: FORK_LSN }];
+const ARCHIVE_ID = "20270103-020000-0a1b2c3d";
+const SEGMENT_BYTES = 1024 * 1024;
+const FORK_LSN = 2 * SEGMENT_BYTES + 800;
+const ABANDONED_END_LSN = FORK_LSN + 80;
+const END_LSN = 4 * SEGMENT_BYTES + 160;
+const HISTORY_BEFORE_FORK = [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 8 }];
+const HISTORY = [...HISTORY_BEFORE_FORK, { timeline: 4, beginLsn: FORK_LSN }];
 
-const ARCHIVE = sampleArchive({ id: ID, cluster: "shop", history: HISTORY, segmentBytes: SEGMENT });
+const ARCHIVE = sampleArchive({ id: ARCHIVE_ID, cluster: "shop", history: HISTORY, segmentBytes: SEGMENT_BYTES });
 
-/** A backup repository with one archive. `run()` runs a subcommand of `pgraft archive` on it. */
-interface Sample extends AsyncDisposable {
-  readonly root: string;
-  readonly path: string;
-  readonly secret: string;
-  run(line: string): Promise<CliResult>;
-}
-
-/** Each byte of the WAL is the number of the timeline that wrote it. */
+/** Each byte of the WAL is the number of the timeline that wrote it. Before the fork, that is timeline 2. */
 function walBytes(timeline: number, startLsn: number, endLsn: number): Buffer<ArrayBuffer> {
-  return Buffer.alloc(endLsn - startLsn, timeline).fill(
-    2,
-    0,
-    Math.min(endLsn - startLsn, Math.max(0, FORK_LSN - startLsn)),
-  );
+  const bytesBeforeFork = Math.max(0, Math.min(endLsn, FORK_LSN) - startLsn);
+  return Buffer.alloc(endLsn - startLsn, timeline).fill(2, 0, bytesBeforeFork);
 }
 
-/** The expected content of a WAL segment, padded with zeros after `endLsn`. */
-function segmentBytes(timeline: number, segment: number, endLsn = (segment + 1) * SEGMENT): Buffer {
-  return Buffer.concat([walBytes(timeline, segment * SEGMENT, endLsn)], SEGMENT);
+/** Checks the content of a WAL segment, which is padded with zeros after `endLsn`. */
+function assertSegment(actual: Uint8Array, wanted: { timeline: number; segment: number; endLsn?: number }): void {
+  const { timeline, segment, endLsn = (segment + 1) * SEGMENT_BYTES } = wanted;
+  const expected = Buffer.concat([walBytes(timeline, segment * SEGMENT_BYTES, endLsn)], SEGMENT_BYTES);
+  assert(expected.equals(actual), `Segment ${segment} of timeline ${timeline} differs`);
 }
 
-async function storeWal(store: ObjectStore, history: WalHistory, fromLsn: number, ends: number[]): Promise<void> {
+/** Archives the WAL from `fromLsn` on, with an upload that ends at each of `toLsns`. */
+async function storeWal(
+  store: ObjectStore,
+  { history, fromLsn, toLsns }: { history: WalHistory; fromLsn: number; toLsns: number[] },
+): Promise<void> {
   const archive = { ...ARCHIVE, history, position: { timeline: 0, folder: "", lsn: fromLsn, atMs: 0 } };
   const writer = new WalWriter(archive);
-  for (const lsn of ends) {
+  for (const lsn of toLsns) {
     while (writer.positionIn(archive).lsn < lsn) {
       await writer.upload(
         store,
@@ -76,17 +80,40 @@ async function storeWal(store: ObjectStore, history: WalHistory, fromLsn: number
   }
 }
 
-/** Stores a base backup with files of these sizes. Day 0 is a full backup, and later days are incremental. */
-async function storeBackup(
-  store: ObjectStore,
-  day: number,
-  sizes: Record<string, number>,
-  pieces: readonly (readonly [path: string, offset: number, text: string])[],
-): Promise<void> {
+interface BackupContent {
+  /** The day on which it was taken, which is also its ID. */
+  readonly day: number;
+  /** The backup that an incremental one builds on. */
+  readonly parent: string | null;
+  /** The size of each file in the data directory. */
+  readonly sizes: Record<string, number>;
+  /** The pieces of those files that this backup stores. */
+  readonly pieces: readonly { path: string; offset: number; text: string }[];
+}
+
+const FULL_BACKUP: BackupContent = {
+  day: 0,
+  parent: null,
+  sizes: { changed: SEGMENT_BYTES, truncated: 6, deleted: 1 },
+  pieces: [
+    { path: "changed", offset: 0, text: "a".repeat(SEGMENT_BYTES) },
+    { path: "truncated", offset: 0, text: "abcdef" },
+    { path: "deleted", offset: 0, text: "x" },
+  ],
+};
+const INCREMENTAL_BACKUP: BackupContent = {
+  day: 1,
+  parent: "0",
+  sizes: { changed: SEGMENT_BYTES, truncated: 3, empty: 0 },
+  pieces: [{ path: "changed", offset: 2, text: "bb" }],
+};
+
+/** Stores a base backup, with all of its data in one object. */
+async function storeBackup(store: ObjectStore, { day, parent, sizes, pieces }: BackupContent): Promise<void> {
   const id = String(day);
-  const buffer = Buffer.alloc(2 * SEGMENT);
-  const dataBytes = buffer.write(pieces.map(([, , text]) => text).join(""));
-  const index = pieces.map(([path, offset, text]) => [path, offset, text.length] as const);
+  const buffer = Buffer.alloc(2 * SEGMENT_BYTES);
+  const dataBytes = buffer.write(pieces.map(({ text }) => text).join(""));
+  const index = pieces.map(({ path, offset, text }) => [path, offset, text.length] as const);
   await store.create(backupKeys(id).part(0), encodePart(buffer, dataBytes, index));
   const manifestDigest = await createManifest(store, id, {
     files: Object.entries(sizes).map(([path, bytes]) => ({ path, bytes })),
@@ -101,171 +128,364 @@ async function storeBackup(
     label: `label ${id}`,
     parts: 1,
   });
-  const startLsn = SEGMENT + 80 * day;
-  const backup = sampleBackup(day, { manifestDigest, parent: day === 0 ? null : "0", startLsn, endLsn: startLsn + 40 });
+  // Both backups lie early in segment 1, one after the other.
+  const startLsn = SEGMENT_BYTES + 80 * day;
+  const backup = sampleBackup(day, { manifestDigest, parent, startLsn, endLsn: startLsn + 40 });
   await createCatalogEntry(store, ARCHIVE, { ...backup, parts: 1 });
 }
 
-/** Writes an archive with the code that a member uses. */
-async function createSample(encrypts = true): Promise<Sample> {
+/** A temporary directory, `root`, that holds the repository and its key file. */
+interface Sample extends AsyncDisposable {
+  readonly root: string;
+  readonly repository: string;
+  readonly keyFile: string;
+  /** The content of the key file. */
+  readonly secret: string;
+  /** Runs a subcommand of `pgraft archive` on the repository. */
+  run(line: string): Promise<CliResult>;
+}
+
+/** Writes the archive with the code that a node uses. */
+async function createSample({ encrypts = true } = {}): Promise<Sample> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-test-" });
-  const [path, keyFile, key] = [join(root, "target"), join(root, "key"), generateBackupKey()];
-  await Deno.mkdir(path);
+  const repository = join(root, "target");
+  const keyFile = join(root, "key");
+  const key = generateBackupKey();
+  await Deno.mkdir(repository);
   await Deno.writeTextFile(keyFile, key.secret, { mode: 0o600 });
-  const { backup } = await loadBackupSettings([], {}, () => Promise.resolve(null));
-  using access = await accessRepository(path, backup, new AbortController().signal);
+
+  const { backup: defaultSettings } = await loadBackupSettings([], {}, () => Promise.resolve(null));
+  using access = await accessRepository(repository, defaultSettings, new AbortController().signal);
   await createRepositoryMarker(access, "shop");
-  const target = present(await openRepository(access, () => ({ keys: [key], encrypts, waivers: null })), "a target");
-  await createJsonObject(target.store, `archives/${ID}`, storedIdentityOf(ARCHIVE));
-  const store = target.archive(ID);
-  await storeWal(store, HISTORY.slice(0, 2), SEGMENT, [FORK_LSN + 80]);
-  await storeWal(store, HISTORY, FORK_LSN, [END_LSN - 80, END_LSN]);
-  await storeBackup(store, 0, { big: SEGMENT, cut: 6, gone: 1 }, [
-    ["big", 0, "a".repeat(SEGMENT)],
-    ["cut", 0, "abcdef"],
-    ["gone", 0, "x"],
-  ]);
-  await storeBackup(store, 1, { big: SEGMENT, cut: 3, empty: 0 }, [["big", 2, "bb"]]);
+  const opened = present(
+    await openRepository(access, () => ({ keys: [key], encrypts, waivers: null })),
+    "a repository",
+  );
+  await createJsonObject(opened.store, `archives/${ARCHIVE_ID}`, storedIdentityOf(ARCHIVE));
+
+  const store = opened.archive(ARCHIVE_ID);
+  await storeWal(store, { history: HISTORY_BEFORE_FORK, fromLsn: SEGMENT_BYTES, toLsns: [ABANDONED_END_LSN] });
+  await storeWal(store, { history: HISTORY, fromLsn: FORK_LSN, toLsns: [END_LSN - 80, END_LSN] });
+  await storeBackup(store, FULL_BACKUP);
+  await storeBackup(store, INCREMENTAL_BACKUP);
   await updateKeptMarks(store, { ...ARCHIVE, backups: [sampleBackup(0), sampleBackup(1, { isKept: true })] });
+
   const env = {
     PGRAFT_CONFIG: join(root, "none.conf"),
     PGRAFT_NODE_DATA_DIR: root,
-    PGRAFT_BACKUP_REPOSITORY: path,
+    PGRAFT_BACKUP_REPOSITORY: repository,
     PGRAFT_BACKUP_KEY_FILE: keyFile,
   };
   return {
     root,
-    path,
+    repository,
+    keyFile,
     secret: key.secret,
     run: (line) => runMain(["archive", ...line.split(" ")], { env }),
     [Symbol.asyncDispose]: () => Deno.remove(root, { recursive: true }),
   };
 }
 
-async function pathOfObject({ path }: Sample, folder: string, prefix: string): Promise<string> {
-  const name = (await listNames(join(path, ID, folder))).find((entry) => entry.startsWith(prefix));
-  return join(path, ID, folder, present(name, prefix));
+/** Returns the path of the object in a folder of the archive whose name starts with `prefix`. */
+async function findObject({ repository }: Sample, folder: string, prefix: string): Promise<string> {
+  const directory = join(repository, ARCHIVE_ID, folder);
+  const name = (await listNames(directory)).find((entry) => entry.startsWith(prefix));
+  return join(directory, present(name, prefix));
+}
+
+/** Returns the path of the object that holds a backup's data. */
+function findBackupData(sample: Sample, backupId: string): Promise<string> {
+  return findObject(sample, `base/${backupId}`, "00000000");
+}
+
+/** Returns the path of segment 3's object. It is named after its first LSN, in the folder of the second writer. */
+function findSegment3(sample: Sample): Promise<string> {
+  const writer = 2;
+  const timeline = 4;
+  return findObject(sample, `wal/${walFolderName(writer, timeline, 2 * SEGMENT_BYTES)}`, "0000000000300000");
+}
+
+/** Flips one bit, at an arbitrary offset that every object has. */
+async function corrupt(path: string): Promise<void> {
+  const offset = 30;
+  const bytes = await Deno.readFile(path);
+  await Deno.writeFile(path, bytes.with(offset, (bytes[offset] ?? 0) ^ 1));
+}
+
+/** Adds a second archive, "2028", whose identity file is empty. */
+function addUnreadableArchive({ repository }: Sample): Promise<void> {
+  return Deno.writeTextFile(join(repository, "archives", "2028.1"), "");
 }
 
 /** Masks what differs in each run, so that output fits a snapshot: the directory, key IDs and progress. */
-function maskSample({ root }: Sample, output: string): string {
+function mask({ root }: Sample, output: string): string {
   return output
     .replaceAll(root, "ROOT")
     .replaceAll(/(?<![\w/-])[0-9a-f]{16}\b/g, "KEY")
     .replaceAll(/^Unpacking, .*\n/gm, "");
 }
 
-async function flipBit(path: string): Promise<void> {
-  const bytes = await Deno.readFile(path);
-  await Deno.writeFile(path, bytes.with(30, (bytes[30] ?? 0) ^ 1));
+// The format. `FormatReader` shares no code with pgraft, and follows only docs/internals/backup-format.md.
+
+/** Gives the reader an unrelated key too, so that it has to find the right one. */
+function createFormatReader({ repository, secret }: Sample): FormatReader {
+  return new FormatReader(repository, `${generateBackupKey().secret}\n${secret}\n`);
 }
 
-Deno.test("a reader that follows docs/internals/backup-format.md gets the files and the WAL, and notices damage", async () => {
-  for (const encrypts of [false, true]) {
-    await using sample = await createSample(encrypts);
-    const reader = new FormatReader(sample.path, `${generateBackupKey().secret}\n${sample.secret}\n`);
-    assertEquals(
-      Object.fromEntries([...reader.files(ID, "1")].map(([path, bytes]) => [path, bytes.toString()])),
-      { backup_label: "label 1", big: "aabb".padEnd(SEGMENT, "a"), cut: "abc", empty: "" },
-    );
-    assertEquals(reader.segment(ID, 2).compare(segmentBytes(4, 2)), 0);
-    assertEquals(reader.segment(ID, 4).compare(segmentBytes(4, 4, END_LSN)), 0);
+for (const [kind, encrypts] of Object.entries({ "a plain": false, "an encrypted": true })) {
+  Deno.test(`the documented format yields the files of an incremental backup in ${kind} archive`, async () => {
+    await using sample = await createSample({ encrypts });
 
-    await flipBit(await pathOfObject(sample, "base/0", "00000000"));
-    assertThrows(() => reader.files(ID, "1"));
-  }
-});
+    const files = createFormatReader(sample).files(ARCHIVE_ID, "1");
 
-Deno.test("archive wal-get returns the same segments and history files as a plain WAL archive", async () => {
+    assertEquals(Object.fromEntries([...files].map(([path, bytes]) => [path, bytes.toString()])), {
+      backup_label: "label 1",
+      changed: "aabb".padEnd(SEGMENT_BYTES, "a"),
+      truncated: "abc",
+      empty: "",
+    });
+  });
+
+  Deno.test(`the documented format yields the WAL of the newest timeline in ${kind} archive`, async () => {
+    await using sample = await createSample({ encrypts });
+
+    const reader = createFormatReader(sample);
+
+    assertSegment(reader.segment(ARCHIVE_ID, 2), { timeline: 4, segment: 2 });
+    assertSegment(reader.segment(ARCHIVE_ID, 4), { timeline: 4, segment: 4, endLsn: END_LSN });
+  });
+
+  Deno.test(`the documented format reveals damage to a backup's parent in ${kind} archive`, async () => {
+    await using sample = await createSample({ encrypts });
+    const reader = createFormatReader(sample);
+
+    await corrupt(await findBackupData(sample, "0"));
+
+    assertThrows(() => reader.files(ARCHIVE_ID, "1"));
+  });
+}
+
+// `archive wal-get` serves as restore_command. The name of a segment starts with its timeline and ends with its number.
+
+/** Fetches a file that must be in the archive, and returns its content. */
+async function walGet(sample: Sample, name: string): Promise<Buffer> {
+  const path = join(sample.root, name);
+  const { code, err } = await sample.run(`wal-get ${name} ${path}`);
+  assertEquals(code, EXIT.ok, err);
+  return Buffer.from(await Deno.readFile(path));
+}
+
+Deno.test("archive wal-get returns a complete segment", async () => {
   await using sample = await createSample();
-  // Null means that the file is not in the archive.
-  const cases: [string, Buffer | RegExp | null][] = [
-    ["000000020000000000000001", segmentBytes(2, 1)],
-    ["000000020000000000000002", segmentBytes(2, 2, FORK_LSN + 80)],
-    ["000000020000000000000003", null],
-    ["000000030000000000000002", null],
-    ["000000040000000000000001", null],
-    ["000000040000000000000002", segmentBytes(4, 2)],
-    ["000000040000000000000004", segmentBytes(4, 4, END_LSN)],
-    ["000000040000000000000005", null],
-    ["00000002.history", /^1\t0\/8\t.*\n$/],
-    ["00000003.history", /^#.*\n$/],
-    ["00000004.history", /^1\t0\/8\t.*\n2\t0\/200320\t.*\n$/],
-    ["00000005.history", null],
-  ];
-  for (const [name, want] of cases) {
-    const path = join(sample.root, name);
-    const { code, err } = await sample.run(`wal-get ${name} ${path}`);
-    assertEquals([code, await pathExists(path)], want ? [0, true] : [1, false], `${name}: ${err}`);
-    if (want instanceof RegExp) assertMatch(await Deno.readTextFile(path), want);
-    else if (want) assertEquals(want.compare(await Deno.readFile(path)), 0, name);
-  }
+
+  assertSegment(await walGet(sample, "000000020000000000000001"), { timeline: 2, segment: 1 });
 });
 
-Deno.test("archive wal-get exits 255 on any error other than the end of the archive, which aborts recovery", async (t) => {
-  const getSegment3 = "000000040000000000000003 FILE";
-  const wal = (sample: Sample): Promise<string> =>
-    pathOfObject(sample, `wal/${walFolderName(2, 4, 2 * SEGMENT)}`, "0000000000300000");
-  const remove = (name: string) => ({ path }: Sample) => Deno.remove(join(path, name), { recursive: true });
-  const cases: [name: string, line: string, damage?: (sample: Sample) => Promise<void>][] = [
-    ["damaged WAL", getSegment3, async (sample) => await flipBit(await wal(sample))],
-    ["missing WAL", getSegment3, async (sample) => await Deno.remove(await wal(sample))],
-    ["a segment without the history", "000000020000000000000002 FILE", remove(`${ID}/history/00000004`)],
-    ["a history file without the history", "00000003.history FILE", remove(`${ID}/history/00000004`)],
-    ["missing repository", getSegment3, remove("")],
-    ["wrong key", getSegment3, ({ root }) => Deno.writeTextFile(join(root, "key"), generateBackupKey().secret)],
-    ["several archives", getSegment3, ({ path }) => Deno.writeTextFile(join(path, "archives", "2028.1"), "")],
-    ["unknown archive", `${getSegment3} --archive 1`],
-    ["unknown option", `${getSegment3} --backup-keyfile /a`],
-    ["missing directory", `${getSegment3}/none`],
-    ["unexpanded placeholder", "%f FILE"],
-  ];
-  const messages: Record<string, string> = {};
+Deno.test("archive wal-get starts a timeline's first segment with the WAL of its parent", async () => {
+  await using sample = await createSample();
 
-  for (const [name, line, damage] of cases) {
+  assertSegment(await walGet(sample, "000000040000000000000002"), { timeline: 4, segment: 2 });
+});
+
+Deno.test("archive wal-get pads the last segment of each timeline with zeros", async () => {
+  await using sample = await createSample();
+
+  const abandoned = await walGet(sample, "000000020000000000000002");
+  const newest = await walGet(sample, "000000040000000000000004");
+
+  assertSegment(abandoned, { timeline: 2, segment: 2, endLsn: ABANDONED_END_LSN });
+  assertSegment(newest, { timeline: 4, segment: 4, endLsn: END_LSN });
+});
+
+Deno.test("archive wal-get returns a history file with a line for each ancestor", async () => {
+  await using sample = await createSample();
+
+  const ofTimeline2 = await walGet(sample, "00000002.history");
+  const ofTimeline4 = await walGet(sample, "00000004.history");
+
+  // A line is the ancestor, the LSN at which it was left, and a reason. 0/200320 is FORK_LSN.
+  assertMatch(ofTimeline2.toString(), /^1\t0\/8\t.*\n$/);
+  assertMatch(ofTimeline4.toString(), /^1\t0\/8\t.*\n2\t0\/200320\t.*\n$/);
+});
+
+Deno.test("archive wal-get returns only a comment as the history of an unused timeline", async () => {
+  await using sample = await createSample();
+
+  // The file has to exist, or PostgreSQL would not look for timeline 4.
+  const history = await walGet(sample, "00000003.history");
+
+  assertMatch(history.toString(), /^#.*\n$/);
+});
+
+const ABSENT_FILES = {
+  "a segment after the end of an abandoned timeline": "000000020000000000000003",
+  "a segment of an unused timeline": "000000030000000000000002",
+  "a segment before the start of its timeline": "000000040000000000000001",
+  "a segment after the end of the archive": "000000040000000000000005",
+  "the history of a future timeline": "00000005.history",
+};
+
+for (const [description, name] of Object.entries(ABSENT_FILES)) {
+  Deno.test(`archive wal-get reports ${description} as absent`, async () => {
+    await using sample = await createSample();
+    const path = join(sample.root, name);
+
+    const { code, err } = await sample.run(`wal-get ${name} ${path}`);
+
+    assertEquals(code, EXIT.failure, err);
+    assert(!await pathExists(path));
+  });
+}
+
+/** PostgreSQL takes an ordinary failure for the end of the WAL, and would open the database. This code stops it. */
+const ABORT_RECOVERY = 255;
+const SEGMENT_3 = "000000040000000000000003";
+
+/** Runs a `wal-get` that must abort recovery, and returns its masked message. */
+async function abortedWalGet(sample: Sample, { name = SEGMENT_3, to = "file", options = "" } = {}): Promise<string> {
+  const { code, err } = await sample.run(`wal-get ${name} ${join(sample.root, to)} ${options}`.trim());
+  assertEquals(code, ABORT_RECOVERY, err);
+  return mask(sample, err);
+}
+
+Deno.test("archive wal-get aborts recovery at damaged WAL", async (t) => {
+  await using sample = await createSample();
+  await corrupt(await findSegment3(sample));
+
+  await assertWording(t, await abortedWalGet(sample));
+});
+
+Deno.test("archive wal-get aborts recovery at a gap in the WAL", async (t) => {
+  await using sample = await createSample();
+  await Deno.remove(await findSegment3(sample));
+
+  await assertWording(t, await abortedWalGet(sample));
+});
+
+for (const name of ["000000020000000000000002", "00000003.history"]) {
+  Deno.test(`archive wal-get ${name} aborts recovery if the newest timeline's history is lost`, async (t) => {
+    await using sample = await createSample();
+    await Deno.remove(join(sample.repository, ARCHIVE_ID, "history/00000004"), { recursive: true });
+
+    await assertWording(t, await abortedWalGet(sample, { name }));
+  });
+}
+
+Deno.test("archive wal-get aborts recovery if the repository is missing", async (t) => {
+  await using sample = await createSample();
+  await Deno.remove(sample.repository, { recursive: true });
+
+  await assertWording(t, await abortedWalGet(sample));
+});
+
+Deno.test("archive wal-get aborts recovery if it has the wrong key", async (t) => {
+  await using sample = await createSample();
+  await Deno.writeTextFile(sample.keyFile, generateBackupKey().secret);
+
+  const message = await abortedWalGet(sample);
+
+  // Any of the objects that are read concurrently can fail first.
+  await assertWording(t, message.replace(/\S+\/\S+/, "OBJECT"));
+});
+
+Deno.test("archive wal-get aborts recovery if it would have to choose among archives", async (t) => {
+  await using sample = await createSample();
+  await addUnreadableArchive(sample);
+
+  await assertWording(t, await abortedWalGet(sample));
+});
+
+const USER_MISTAKES = {
+  "an unknown archive": { options: "--archive 1" },
+  "an unknown option": { options: "--backup-keyfile /a" },
+  "a destination in a missing directory": { to: "file/none" },
+  "an unexpanded placeholder": { name: "%f" },
+};
+
+for (const [mistake, command] of Object.entries(USER_MISTAKES)) {
+  Deno.test(`archive wal-get aborts recovery for ${mistake}`, async (t) => {
     await using sample = await createSample();
 
-    await damage?.(sample);
-    const { code, err } = await sample.run(`wal-get ${line.replace("FILE", join(sample.root, "file"))}`);
+    await assertWording(t, await abortedWalGet(sample, command));
+  });
+}
 
-    // With the wrong key, any of the objects that are read concurrently can fail first.
-    const stable = name === "wrong key" ? err.replace(/\S+\/\S+/, "OBJECT") : err;
-    messages[name] = maskSample(sample, stable);
+// `archive list` and `archive export`
 
-    assertEquals(code, 255, err);
-  }
-
-  await assertWording(t, messages);
-});
-
-Deno.test("archive list shows backups and times, also beside an archive that can't be read", async (t) => {
+Deno.test("archive list shows the recovery window and the backups", async (t) => {
   await using sample = await createSample();
+
   const { code, out } = await sample.run("list");
-  await assertWording(t, maskSample(sample, out));
-  assertEquals(code, 0);
 
-  await Deno.writeTextFile(join(sample.path, "archives", "2028.1"), "");
-  const withCorrupt = await sample.run("list --json");
-  const [good, bad] = JSON.parse(withCorrupt.out).archives;
-  assertEquals([withCorrupt.code, bad.is_readable], [1, false]);
-
-  const [_full, incremental] = good.backups;
-  assertEquals([incremental.parent, good.wal[0].end_lsn], ["0", "0/4000A0"]);
-  assertMatch(bad.problems[0], unreadableArchiveMessage("archives/2028.1"));
+  assertEquals(code, EXIT.ok);
+  await assertWording(t, mask(sample, out));
 });
 
-Deno.test("archive export refuses bad input, and leaves nothing of a damaged backup", async (t) => {
+Deno.test("archive list fails with the problem of an archive that can't be read", async () => {
   await using sample = await createSample();
-  const copy = join(sample.root, "copy");
+  await addUnreadableArchive(sample);
 
-  await flipBit(await pathOfObject(sample, "base/1", "00000000"));
-  const messages: Record<string, string> = {};
-  for (const line of [sample.root, `${copy} --to 2020-01-01T00:00Z`, `${copy} -T /a=/b`, copy]) {
-    const { code, err } = await sample.run(`export ${line}`);
-    messages[maskSample(sample, line)] = maskSample(sample, err);
-    assertEquals([code, await listNames(copy)], [1, []]);
-  }
+  const { code, out } = await sample.run("list --json");
 
-  await assertWording(t, messages);
+  assertEquals(code, EXIT.failure);
+  const [_readable, unreadable] = JSON.parse(out).archives;
+  assertEquals(unreadable.is_readable, false);
+  assertMatch(unreadable.problems[0], /archives\/2028.1 is corrupted|catalog\/1 is missing/);
+});
+
+Deno.test("archive list still describes an archive beside one that can't be read", async () => {
+  await using sample = await createSample();
+  await addUnreadableArchive(sample);
+
+  const { out } = await sample.run("list --json");
+
+  const [readable] = JSON.parse(out).archives;
+  const [_full, incremental] = readable.backups;
+  assertEquals(incremental.parent, "0");
+  assertEquals(readable.wal[0].end_lsn, formatLsn(END_LSN));
+});
+
+/** Runs an export to "copy", or another path below the root, that must fail. Returns its masked message. */
+async function failedExport(sample: Sample, { to = "copy", options = "" } = {}): Promise<string> {
+  const { code, err } = await sample.run(`export ${join(sample.root, to)} ${options}`.trim());
+  assertEquals(code, EXIT.failure, err);
+  return mask(sample, err);
+}
+
+Deno.test("archive export refuses a directory that is not empty", async (t) => {
+  await using sample = await createSample();
+
+  const message = await failedExport(sample, { to: "." });
+
+  assertEquals(await listNames(sample.root), ["key", "target"]);
+  await assertWording(t, message);
+});
+
+Deno.test("archive export refuses a time outside the recovery window", async (t) => {
+  await using sample = await createSample();
+
+  const message = await failedExport(sample, { options: "--to 2020-01-01T00:00Z" });
+
+  assertEquals(await listNames(sample.root), ["key", "target"]);
+  await assertWording(t, message);
+});
+
+Deno.test("archive export refuses to map a tablespace that the backup lacks", async (t) => {
+  await using sample = await createSample();
+
+  const message = await failedExport(sample, { options: "-T /a=/b" });
+
+  assertEquals(await listNames(join(sample.root, "copy")), []);
+  await assertWording(t, message);
+});
+
+Deno.test("archive export leaves only an empty directory of a damaged backup", async (t) => {
+  await using sample = await createSample();
+  await corrupt(await findBackupData(sample, "1"));
+
+  const message = await failedExport(sample);
+
   assertEquals(await listNames(sample.root), ["copy", "key", "target"]);
+  assertEquals(await listNames(join(sample.root, "copy")), []);
+  await assertWording(t, message);
 });

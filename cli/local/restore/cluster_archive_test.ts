@@ -1,27 +1,38 @@
+// Before a point-in-time restore, `waitForUpload()` asks the local node whether it has archived the WAL up to then.
+
 import { assertEquals, assertMatch } from "@std/assert";
 import type { CtlClient } from "../../ctl/client.ts";
 import { CommandFailure, EXIT } from "../../framework/failure.ts";
 import { waitForUpload } from "./cluster_archive.ts";
 
-/** Waits until time 1000 is archived, with `call` as the node's API, and returns what was printed. */
-async function outputOfWait(call: () => Promise<unknown>): Promise<string> {
+const TARGET = { kind: "time", atMs: 1000 } as const;
+const UPLOAD_INTERVAL_MS = 0;
+const NEVER_ABORTED = new AbortController().signal;
+
+/** A client whose requests all end as `respond` does. `waitForUpload()` uses no other method than `call`. */
+function fakeClient(respond: () => Promise<unknown>): CtlClient {
+  return { call: respond } as unknown as CtlClient;
+}
+
+/** Waits for `TARGET` to be archived, and returns what was printed. */
+async function outputOfWait(client: CtlClient): Promise<string> {
   const lines: string[] = [];
-  const client = { call } as unknown as CtlClient;
-  await waitForUpload(
-    client,
-    { kind: "time", atMs: 1000 },
-    0,
-    new AbortController().signal,
-    (line) => lines.push(line),
-  );
+  await waitForUpload(client, TARGET, UPLOAD_INTERVAL_MS, NEVER_ABORTED, (line) => lines.push(line));
   return lines.join("\n");
 }
 
-Deno.test("a restore warns about unarchived commits if the local node does not respond", async () => {
-  const output = await outputOfWait(() => Promise.reject(new CommandFailure("No response", EXIT.failure)));
+Deno.test("waitForUpload() warns about unarchived commits if the node does not respond", async () => {
+  const client = fakeClient(() => Promise.reject(new CommandFailure("No response", EXIT.failure)));
+
+  const output = await outputOfWait(client);
+
   assertMatch(output, /^Warning: Could not check WAL archiving/);
 });
 
-Deno.test("a restore does not warn if the node has archived the recovery target", async () => {
-  assertEquals(await outputOfWait(() => Promise.resolve({ backups: [], archive: { archived_at_ms: 1000 } })), "");
+Deno.test("waitForUpload() prints nothing if the node has archived the recovery target", async () => {
+  const client = fakeClient(() => Promise.resolve({ backups: [], archive: { archived_at_ms: TARGET.atMs } }));
+
+  const output = await outputOfWait(client);
+
+  assertEquals(output, "");
 });

@@ -1,12 +1,28 @@
+// A preview restores a backup into a temporary instance. `previewText()` suggests a pg_dump command to paste for it.
+
 import { assertStringIncludes } from "@std/assert";
 import { previewText } from "./restore.ts";
 
-Deno.test("the pg_dump hint uses the names that are known and safe to paste", () => {
-  const hint = (table: string | null, database: string | null): string =>
-    previewText({ text: "", socketDir: "/run", port: 3, superuser: "postgres", table, database });
+const PREVIEW = { text: "", socketDir: "/run", port: 5432, superuser: "postgres", table: null, database: null };
 
-  assertStringIncludes(hint("public.orders", "shop"), "-t public.orders shop");
-  assertStringIncludes(hint(null, null), "-t TABLE DATABASE");
-  // The table is quoted for the shell. The database is left out, because pg_dump would read it as a connection string.
-  assertStringIncludes(hint('public."$(id)"', "host=other"), `-t 'public."$(id)"' DATABASE`);
+Deno.test("previewText() names the table and the database if they are known", () => {
+  const text = previewText({ ...PREVIEW, table: "public.orders", database: "shop" });
+
+  assertStringIncludes(text, "-t public.orders shop");
+});
+
+Deno.test("previewText() has placeholders for an unknown table and database", () => {
+  assertStringIncludes(previewText(PREVIEW), "-t TABLE DATABASE");
+});
+
+Deno.test("previewText() quotes the table for the shell", () => {
+  const text = previewText({ ...PREVIEW, table: 'public."$(id)"' });
+
+  assertStringIncludes(text, `-t 'public."$(id)"' DATABASE`);
+});
+
+Deno.test("previewText() leaves out a database name that pg_dump would read as a connection string", () => {
+  const text = previewText({ ...PREVIEW, database: "host=other" });
+
+  assertStringIncludes(text, "-t TABLE DATABASE");
 });
