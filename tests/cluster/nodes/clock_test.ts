@@ -1,25 +1,44 @@
+/**
+ * Tests that Raft and timeouts ignore the wall clock. `clocks.set(id, offset)` shifts the wall clock of one node with
+ * libfaketime. The steps share a cluster of three nodes and run in order.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
-import { canSetClocks, withClocks } from "../../kits/nodes/clock_kit.ts";
+import { canSetClocks, type Clocks, withClocks } from "../../kits/nodes/clock_kit.ts";
 import { type ClusterNode, type NodeCluster, okValue, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus } from "../../kits/nodes/node_kit.ts";
+import { step } from "./steps.ts";
 
 const DAY_MS = 86_400_000;
-const WAIT_MS = 3000;
+const WRITES_PER_NODE = 3;
+const WAIT_TIMEOUT_MS = 3000;
+/** A log index that the cluster never reaches. */
+const UNREACHABLE_INDEX = 1_000_000;
 
-/** Returns the offset of a node's wall clock, from the timestamp of an event that it emits. */
-async function measureOffsetMs({ client }: ClusterNode): Promise<number> {
-  await client.request("POST", "/v1/metrics/reset", {});
-  const response = await client.fetch("/v1/events?last=1&once=true&kinds=metrics_reset");
-  const atMs = Number(/"at_ms":(\d+)/.exec(await response.text())?.[1]);
-  return atMs - Date.now();
+/** Runs a function with three nodes, each of which has a wall clock of its own. */
+function withClockedCluster(run: (cluster: NodeCluster, clocks: Clocks) => Promise<void>): Promise<void> {
+  const postgresBinaries = null;
+  return withClocks(
+    [1, 2, 3],
+    postgresBinaries,
+    (clocks) => withCluster({ command: clocks.command }, (cluster) => run(cluster, clocks)),
+  );
 }
 
-/** Asserts that every node accepts writes, and that Raft is still in `term`. */
+/** Checks that libfaketime has shifted a node's clock, by the timestamp of an event that the node is made to emit. */
+async function assertClockOffset({ client }: ClusterNode, expectedMs: number): Promise<void> {
+  await client.request("POST", "/v1/metrics/reset", {});
+  const response = await client.fetch("/v1/events?last=1&once=true&kinds=metrics_reset");
+  const eventTimeMs = Number(/"at_ms":(\d+)/.exec(await response.text())?.[1]);
+  const offsetMs = eventTimeMs - Date.now();
+  assert(Math.abs(offsetMs - expectedMs) < DAY_MS / 2, `the clock is off by ${offsetMs} ms`);
+}
+
+/** Asserts that every node accepts writes, and that there has been no election since `term`. */
 async function assertUndisturbed(cluster: NodeCluster, term: number): Promise<void> {
-  for (let round = 0; round < 3; round++) {
-    for (const node of cluster.nodes) {
-      okValue(await node.client.put(`key${node.id}`, `${round}`));
-    }
+  for (let round = 0; round < WRITES_PER_NODE; round++) {
+    for (const node of cluster.nodes) okValue(await node.client.put(`key${node.id}`, `${round}`));
   }
   for (const node of cluster.nodes) {
     const { raft } = await getStatus(node);
@@ -27,34 +46,44 @@ async function assertUndisturbed(cluster: NodeCluster, term: number): Promise<vo
   }
 }
 
-Deno.test({
-  name: "wall clocks that jump by a day cause no election and no failed write",
-  ignore: !await canSetClocks(),
-  fn: () =>
-    withClocks([1, 2, 3], null, ({ command, set }) =>
-      withCluster({ command }, async (cluster) => {
-        const leader = await cluster.leader();
-        const term = (await getStatus(leader)).raft?.term ?? 0;
+Deno.test(
+  "a jump of the wall clock",
+  { ignore: !await canSetClocks() },
+  (t) =>
+    withClockedCluster(async (cluster, clocks) => {
+      const leader = await cluster.leader();
+      const term = (await getStatus(leader)).raft?.term ?? 0;
 
-        for (const jump of ["+1d", "-1d"]) {
-          for (const node of cluster.nodes) {
-            await set(node.id, jump);
-            const sign = jump.startsWith("+") ? 1 : -1;
-            const measuredMs = await measureOffsetMs(node);
-            assert(Math.abs(measuredMs - sign * DAY_MS) < DAY_MS / 2, `${measuredMs}`);
+      await step(t, "to tomorrow disturbs no node", async () => {
+        for (const node of cluster.nodes) {
+          await clocks.set(node.id, "+1d");
 
-            await assertUndisturbed(cluster, term);
-          }
+          await assertClockOffset(node, DAY_MS);
+          await assertUndisturbed(cluster, term);
         }
+      });
 
-        // Timeouts use the monotonic clock: a wait for an unreachable index expires although the clock is set back.
-        const [response] = await Promise.all([
-          leader.client.fetch(`/v1/log/wait?index=1000000&timeout_ms=${WAIT_MS}`, {
-            signal: AbortSignal.timeout(10 * WAIT_MS),
-          }),
-          assertUndisturbed(cluster, term).then(() => set(leader.id, "-2d")),
-        ]);
+      await step(t, "to yesterday disturbs no node", async () => {
+        for (const node of cluster.nodes) {
+          await clocks.set(node.id, "-1d");
+
+          await assertClockOffset(node, -DAY_MS);
+          await assertUndisturbed(cluster, term);
+        }
+      });
+
+      await step(t, "backwards does not delay the timeout of a waiting request", async () => {
+        const waiting = leader.client.fetch(`/v1/log/wait?index=${UNREACHABLE_INDEX}&timeout_ms=${WAIT_TIMEOUT_MS}`, {
+          signal: AbortSignal.timeout(10 * WAIT_TIMEOUT_MS),
+        });
+        // These writes also give the request time to arrive.
+        await assertUndisturbed(cluster, term);
+
+        await clocks.set(leader.id, "-2d");
+
+        const response = await waiting;
         await response.body?.cancel();
         assertEquals(response.status, 504);
-      })),
-});
+      });
+    }),
+);

@@ -1,13 +1,19 @@
 /**
- * Tests the bootstrap, restart and shutdown of a Raft cluster of real processes, without PostgreSQL.
+ * Tests the bootstrap, restart and shutdown of a Raft cluster of three real processes, without PostgreSQL.
+ *
+ * The cluster replicates a key-value store (`put()`, `get()`) and an append-only log (`append()`, `logOf()`).
+ * `okValue()` throws unless a request has succeeded. `terminate()` sends SIGTERM and returns the exit code. A member's
+ * incarnation is a random number that identifies its data directory. A test's steps share a cluster and run in order.
  *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
-import { pathExists } from "../../../base/mod.ts";
+import { assert, assertEquals, assertGreater, assertGreaterOrEqual } from "@std/assert";
+import { readdir } from "node:fs/promises";
+import { setTimeout as delay } from "node:timers/promises";
+import { pathExists, present } from "../../../base/mod.ts";
+import type { StatusJson } from "../../../server/platform/http/schemas.ts";
 import {
   type ClusterNode,
-  type NodeClient,
   type NodeClientResult,
   type NodeCluster,
   okValue,
@@ -16,227 +22,232 @@ import {
 } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, logOf, untilLogged, untilWritable } from "../../kits/nodes/node_kit.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
+import { step } from "./steps.ts";
 
-Deno.test("three nodes that start simultaneously form one cluster, which keeps its data when all are killed", () =>
+const EXIT_INTERRUPTED = 130;
+
+async function raftStatusOf(node: ClusterNode): Promise<NonNullable<StatusJson["raft"]>> {
+  return present((await getStatus(node)).raft, "Raft's status");
+}
+
+async function incarnationsKnownTo(node: ClusterNode): Promise<number[]> {
+  return (await getMembers(node)).map(({ incarnation }) => incarnation);
+}
+
+function followersOf(cluster: NodeCluster, leader: ClusterNode): ClusterNode[] {
+  return cluster.nodes.filter((node) => node !== leader);
+}
+
+/** Waits until a node has applied at least `length` entries of the log, and returns all that it has. */
+function untilLogHas(node: ClusterNode, length: number): Promise<string[]> {
+  return until(async () => {
+    const entries = await logOf(node);
+    assertGreaterOrEqual(entries.length, length);
+    return entries;
+  }, { what: `node ${node.id} has the whole log` });
+}
+
+Deno.test("three nodes that start simultaneously", (t) =>
   withCluster({}, async (cluster) => {
-    const views = await Promise.all(cluster.nodes.map(getMembers));
-    const [firstView] = views;
-    for (const view of views) {
-      assertEquals(
-        view.map(({ id, incarnation, role }) => [id, incarnation, role]),
-        firstView?.map(({ id, incarnation }) => [id, incarnation, "voter"]),
-      );
-    }
-    assertEquals(firstView?.map(({ id }) => id), [1, 2, 3]);
+    const incarnations = await incarnationsKnownTo(cluster.node(1));
 
-    for (const { id, client } of cluster.nodes) {
-      okValue(await client.put(`from ${id}`, `value ${id}`));
-      okValue(await client.append(`entry ${id}`));
-    }
+    await step(t, "form one cluster of three voters", async () => {
+      for (const node of cluster.nodes) {
+        const members = await getMembers(node);
 
-    await Promise.all(cluster.nodes.map((node) => node.kill()));
-    for (const node of cluster.nodes) node.restart();
-    await cluster.ready();
-
-    for (const { client } of cluster.nodes) {
-      for (const { id } of cluster.nodes) {
-        const read = okValue(await client.get(`from ${id}`));
-        assertEquals(read?.value, `value ${id}`);
+        assertEquals(members.map(({ id }) => id), [1, 2, 3]);
+        assertEquals(members.map(({ role }) => role), ["voter", "voter", "voter"]);
+        assertEquals(members.map(({ incarnation }) => incarnation), incarnations);
       }
-    }
-
-    const members = await getMembers(cluster.node(1));
-    assertEquals(members.map(({ incarnation }) => incarnation), firstView?.map(({ incarnation }) => incarnation));
-    await until(async () => (await logOf(cluster.node(3))).length === 3 || null, {
-      what: "node 3 has applied the log",
     });
-    assertEquals(await logOf(cluster.node(3)), ["entry 1", "entry 2", "entry 3"]);
+
+    await step(t, "each accept writes", async () => {
+      for (const { id, client } of cluster.nodes) {
+        okValue(await client.put(`from ${id}`, `value ${id}`));
+        okValue(await client.append(`entry ${id}`));
+      }
+    });
+
+    await step(t, "keep their keys when all are killed", async () => {
+      await Promise.all(cluster.nodes.map((node) => node.kill()));
+      for (const node of cluster.nodes) node.restart();
+      await cluster.ready();
+
+      for (const { client } of cluster.nodes) {
+        for (const id of [1, 2, 3]) assertEquals(okValue(await client.get(`from ${id}`))?.value, `value ${id}`);
+      }
+    });
+
+    await step(t, "have kept their incarnations", async () => {
+      assertEquals(await incarnationsKnownTo(cluster.node(1)), incarnations);
+    });
+
+    await step(t, "have kept their log", async () => {
+      assertEquals(await untilLogHas(cluster.node(3), 3), ["entry 1", "entry 2", "entry 3"]);
+    });
   }));
 
-/** A writer that appends log entries continuously, through whichever node accepts them. */
-interface Load {
-  stop(): Promise<{ written: string[]; repeated: number }>;
-}
+const MAX_APPEND_TRIES = 200;
 
-const MAX_TRIES = 200;
-
-/** Starts a writer whose entries are `name-0`, `name-1` and so on. */
-function startLoad(cluster: NodeCluster, name: string): Load {
-  let isRunning = true;
-  const clients = cluster.nodes.map(({ client }) => client);
-  const written: string[] = [];
-  let repeated = 0;
-  const run = (async (): Promise<void> => {
-    for (let n = 0; isRunning; n++) {
-      const data = `${name}-${n}`;
-      repeated += await appendOnce(clients, data);
-      written.push(data);
-    }
-  })();
-  return {
-    async stop(): Promise<{ written: string[]; repeated: number }> {
-      isRunning = false;
-      await run;
-      return { written, repeated };
-    },
-  };
-}
-
-/** Retries an append with one idempotency key until a node acknowledges it. Returns the number of failed tries. */
-async function appendOnce(clients: readonly NodeClient[], data: string): Promise<number> {
-  let last: NodeClientResult<number> | null = null;
-  for (let at = 0; at < MAX_TRIES; at++) {
-    const client = clients[at % clients.length];
-    assert(client);
-    const options = { idempotencyKey: data, timeoutMs: 2000 };
-    last = await client.append(data, options);
-    if (last.kind === "ok") return at;
-    if (at % clients.length === clients.length - 1) {
-      await new Promise((resolve) => setTimeout(resolve, 20));
-    }
+/** Tries an append on one node after the other until it is acknowledged. The idempotency key makes that safe. */
+async function appendWithRetries({ nodes }: NodeCluster, entry: string): Promise<void> {
+  let result: NodeClientResult<number> | null = null;
+  for (let tries = 0; tries < MAX_APPEND_TRIES; tries++) {
+    const node = present(nodes[tries % nodes.length], "a node");
+    result = await node.client.append(entry, { idempotencyKey: entry, timeoutMs: 2000 });
+    if (result.kind === "ok") return;
+    if (node === nodes.at(-1)) await delay(20);
   }
-  throw new Error(`${data} was never written: ${JSON.stringify(last)}`);
+  throw new Error(`${entry} was never written: ${JSON.stringify(result)}`);
 }
 
-Deno.test("a rolling restart under load neither loses nor duplicates a write", () =>
+/** Appends `name-0`, `name-1` and so on until `signal` is aborted, and returns these entries. */
+async function appendUntilAborted(cluster: NodeCluster, name: string, signal: AbortSignal): Promise<string[]> {
+  const written: string[] = [];
+  while (!signal.aborted) {
+    const entry = `${name}-${written.length}`;
+    await appendWithRetries(cluster, entry);
+    written.push(entry);
+  }
+  return written;
+}
+
+Deno.test("a rolling restart under load applies every write exactly once", () =>
   withCluster({}, async (cluster) => {
-    const loads = ["a", "b", "c"].map((name) => startLoad(cluster, name));
+    const load = new AbortController();
+    const writers = ["a", "b", "c"].map((name) => appendUntilAborted(cluster, name, load.signal));
 
     for (const node of cluster.nodes) {
       assertEquals(await node.terminate(), 0);
       node.restart();
       await node.ready();
     }
-    const results = await Promise.all(loads.map((load) => load.stop()));
+    load.abort();
 
-    const written = results.flatMap((load) => load.written);
-    assert(written.length > 30, `only ${written.length} writes were made`);
+    const written = (await Promise.all(writers)).flat();
+    assertGreater(written.length, 30, "the load was too light to show anything");
     for (const node of cluster.nodes) {
-      const log = await until(async () => {
-        const entries = await logOf(node);
-        return entries.length >= written.length ? entries : null;
-      }, { what: `node ${node.id} has the whole log` });
+      const log = await untilLogHas(node, written.length);
       assertEquals(log.toSorted(), written.toSorted());
     }
   }));
 
-Deno.test(
-  "a follower that is behind the compacted log catches up from a snapshot",
-  () =>
-    withCluster({ flags: { "raft-snapshot-distance": "100" } }, async (cluster) => {
-      const leader = await cluster.leader();
-      const follower = otherThan(cluster, leader);
-      const { raft: before } = await getStatus(follower);
-      await follower.kill();
-
-      for (let n = 0; n < 300; n++) {
-        okValue(await leader.client.put(`key ${n % 20}`, `value ${n}`));
-      }
-      okValue(await leader.client.request("POST", "/v1/snapshot", {}));
-      await until(async () => {
-        const { raft } = await getStatus(leader);
-        return raft && before && raft.first_index > before.last_index + 1 || null;
-      }, { what: "the leader has compacted its log beyond the follower's" });
-
-      follower.restart();
-      await follower.ready();
-
-      await until(async () => {
-        const { raft: after } = await getStatus(follower);
-        return after && before && after.snapshot_index > before.last_index || null;
-      }, { what: "the follower has installed a snapshot" });
-
-      // The last 20 writes are the current values of the 20 keys.
-      for (let n = 280; n < 300; n++) {
-        const read = okValue(await follower.client.get(`key ${n % 20}`));
-        assertEquals(read?.value, `value ${n}`);
-      }
-      const [leaderData, followerData] = await Promise.all(
-        [leader, follower].map(async ({ client }) => okValue(await client.request("GET", "/v1/kv"))),
-      );
-      assertEquals(leaderData, followerData);
-    }),
-);
-
-function otherThan(cluster: NodeCluster, node: ClusterNode): ClusterNode {
-  const [other] = cluster.up().filter((candidate) => candidate !== node);
-  assert(other);
-  return other;
-}
-
-Deno.test("on SIGTERM, the leader transfers leadership, exits with 0, and leaves no temporary file or open port", () =>
-  withCluster({}, async (cluster) => {
+Deno.test("a follower that is behind the compacted log catches up from a snapshot", () =>
+  withCluster({ flags: { "raft-snapshot-distance": "100" } }, async (cluster) => {
+    const writeCount = 300;
+    const keyCount = 20;
     const leader = await cluster.leader();
-    const { raft: before } = await getStatus(leader);
-    const other = otherThan(cluster, leader);
-    okValue(await leader.client.put("a", "1"));
+    const follower = present(followersOf(cluster, leader)[0], "a follower");
+    const { last_index: followerIndex } = await raftStatusOf(follower);
+    await follower.kill();
+    for (let n = 0; n < writeCount; n++) okValue(await leader.client.put(`key ${n % keyCount}`, `value ${n}`));
+    okValue(await leader.client.request("POST", "/v1/snapshot", {}));
+    await until(async () => assertGreater((await raftStatusOf(leader)).first_index, followerIndex + 1), {
+      what: "the leader no longer has the entry that the follower needs next",
+    });
 
-    // A node that was late at the bootstrap may have logged a pre-vote in this term already, so that part is skipped.
-    const preVoteLine = `code=raft_role_changed role=pre_candidate leader=null term=${before?.term}`;
-    await until(
-      async () =>
-        (await Promise.all(cluster.up().map(getStatus))).every(({ raft }) => raft?.leader_id === leader.id) || null,
-      { what: "all nodes know the leader" },
-    );
-    const logOffsets = new Map(cluster.up().map((node) => [node, node.output().length]));
+    follower.restart();
+    await follower.ready();
 
-    assertEquals(await leader.terminate(), 0);
-
-    // A successor leads already, without waiting for an election timeout.
-    const views = await Promise.all(cluster.up().map(getStatus));
-    const terms = views.map(({ raft }) => raft?.term ?? 0);
-    const leaders = views.map(({ raft }) => raft?.leader_id);
-    assert(before && Math.max(...terms) > before.term, "the term has not advanced");
-    // The target of a leadership transfer skips the pre-vote.
-    for (const node of cluster.up()) {
-      assert(!node.output().includes(preVoteLine, logOffsets.get(node)), `node ${node.id} started a pre-vote`);
+    await until(async () => assertGreater((await raftStatusOf(follower)).snapshot_index, followerIndex), {
+      what: "the follower has installed a snapshot",
+    });
+    // Each key has the value of its last write.
+    for (let n = writeCount - keyCount; n < writeCount; n++) {
+      assertEquals(okValue(await follower.client.get(`key ${n % keyCount}`))?.value, `value ${n}`);
     }
-    assert(cluster.up().some(({ id }, at) => leaders[at] === id), `nobody leads: ${leaders}`);
-    okValue(await other.client.put("a", "2"));
-
-    assert(!await pathExists(`/proc/${leader.process().pid}`));
-    const fileNames = await listNamesRecursively(leader.directory);
-    assertEquals(fileNames.filter((name) => /\.(new|tmp|partial)$/.test(name)), []);
-    const port = Number(leader.raft.split(":")[1]);
-    Deno.listen({ hostname: "127.0.0.1", port }).close();
+    assertEquals(await follower.client.read("/v1/kv"), await leader.client.read("/v1/kv"));
   }));
 
-async function listNamesRecursively(directory: string): Promise<string[]> {
-  const names: string[] = [];
-  for await (const { name, isDirectory } of Deno.readDir(directory)) {
-    names.push(name);
-    if (isDirectory) names.push(...await listNamesRecursively(`${directory}/${name}`));
-  }
-  return names;
-}
-
-Deno.test("a second SIGTERM makes a node exit immediately", () =>
+Deno.test("on SIGTERM, the leader", (t) =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
-    // The followers are frozen, so the leader's shutdown waits for a leadership transfer.
-    for (const node of cluster.nodes) if (node !== leader) node.freeze();
+    const followers = followersOf(cluster, leader);
+    const { term } = await raftStatusOf(leader);
+    okValue(await leader.client.put("a", "1"));
+    await until(async () => {
+      for (const node of cluster.nodes) assertEquals((await raftStatusOf(node)).leader_id, leader.id);
+    }, { what: "all nodes know the leader" });
+    // A node that was late at the bootstrap may have logged a pre-vote in this term already.
+    const outputLengthsBefore = new Map(followers.map((node) => [node, node.output().length]));
 
-    leader.process().signal("SIGTERM");
-    await untilLogged(leader, /code=node_stopping/);
-    leader.process().signal("SIGTERM");
+    await step(t, "exits with 0", async () => {
+      assertEquals(await leader.terminate(), 0);
+    });
 
-    const { code } = await leader.process().ended;
-    assertEquals(code, 130);
+    await step(t, "has a successor by the time it has exited", async () => {
+      const statuses = await Promise.all(followers.map(raftStatusOf));
 
-    for (const node of cluster.nodes) if (node !== leader) node.thaw();
-    leader.restart();
-    await cluster.ready();
-    await untilWritable(leader);
+      assertGreater(Math.max(...statuses.map((status) => status.term)), term);
+      assert(followers.some(({ id }, index) => statuses[index]?.leader_id === id), "no follower has become the leader");
+    });
+
+    await step(t, "has transferred its leadership, so that no follower needed a pre-vote", () => {
+      const preVoteLine = `code=raft_role_changed role=pre_candidate leader=null term=${term}`;
+
+      for (const node of followers) {
+        const newOutput = node.output().slice(outputLengthsBefore.get(node));
+        assert(!newOutput.includes(preVoteLine), `node ${node.id} started a pre-vote`);
+      }
+    });
+
+    await step(t, "leaves a cluster that accepts writes", async () => {
+      okValue(await present(followers[0], "a follower").client.put("a", "2"));
+    });
+
+    await step(t, "leaves no process", async () => {
+      assert(!await pathExists(`/proc/${leader.process().pid}`));
+    });
+
+    await step(t, "leaves no temporary file", async () => {
+      const paths = await readdir(leader.directory, { recursive: true });
+
+      assertEquals(paths.filter((path) => /\.(new|tmp|partial)$/.test(path)), []);
+    });
+
+    await step(t, "frees its Raft port", () => {
+      const port = Number(leader.raft.split(":")[1]);
+
+      Deno.listen({ hostname: "127.0.0.1", port }).close();
+    });
+  }));
+
+Deno.test("a second SIGTERM", (t) =>
+  withCluster({}, async (cluster) => {
+    const leader = await cluster.leader();
+    const followers = followersOf(cluster, leader);
+
+    await step(t, "makes a node exit immediately", async () => {
+      // With frozen followers, the leader's shutdown waits for a leadership transfer.
+      for (const node of followers) node.freeze();
+      leader.process().signal("SIGTERM");
+      await untilLogged(leader, /code=node_stopping/);
+
+      leader.process().signal("SIGTERM");
+
+      const { code } = await leader.process().ended;
+      assertEquals(code, EXIT_INTERRUPTED);
+    });
+
+    await step(t, "leaves the node able to restart", async () => {
+      for (const node of followers) node.thaw();
+
+      leader.restart();
+
+      await cluster.ready();
+      await untilWritable(leader);
+    });
   }));
 
 Deno.test("a node without a quorum shuts down cleanly on SIGTERM", () =>
   withCluster({}, async (cluster) => {
-    const [candidate, ...others] = cluster.nodes;
-    assert(candidate);
-    await Promise.all(others.map((node) => node.kill()));
-    await candidate.kill();
-    candidate.restart();
-    await untilLogged(candidate, SERVE.apiReady);
+    const node = cluster.node(1);
+    await Promise.all([cluster.node(2).kill(), cluster.node(3).kill()]);
+    await node.kill();
+    node.restart();
+    await untilLogged(node, SERVE.apiReady);
 
-    assertEquals(await candidate.terminate(), 0);
+    const exitCode = await node.terminate();
+
+    assertEquals(exitCode, 0);
   }));

@@ -1,48 +1,68 @@
-import { assertEquals } from "@std/assert";
+/**
+ * Tests a single node whose data directory is on a disk that fills up. `okValue()` throws unless a request to its
+ * key-value store has succeeded. The steps share the node and run in order.
+ *
+ * @module
+ */
+import { assertEquals, assertNotEquals } from "@std/assert";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilWritable } from "../../kits/nodes/node_kit.ts";
+import { step } from "./steps.ts";
 
-async function untilDisk(node: ClusterNode, { isFull }: { isFull: boolean }): Promise<void> {
-  await until(async () => (await getStatus(node)).disk_full === isFull || null, {
+const DISK_SIZE_MB = 64;
+
+function untilDiskReported(node: ClusterNode, { isFull }: { isFull: boolean }): Promise<void> {
+  return until(async () => assertEquals((await getStatus(node)).disk_full, isFull), {
     what: `the node reports disk_full: ${isFull}`,
   });
 }
 
-Deno.test({
-  name: "a node with a full disk keeps serving reads, and accepts writes again once space is freed",
-  ignore: !CAN_MOUNT,
-  async fn(): Promise<void> {
-    await using disk = await mountDisk(64);
-    await withCluster({ size: 1, directory: disk.path }, async (cluster) => {
-      const node = cluster.node(1);
-      okValue(await node.client.put("a", "before"));
+/** Writes until that fails. On a full disk, writes still succeed until the log's preallocated space is used up. */
+function writeUntilFailure({ client }: ClusterNode): Promise<void> {
+  const largeValue = "x".repeat(500_000);
+  return until(async () => {
+    const result = await client.put("b", largeValue, { timeoutMs: 1000 });
+    assertNotEquals(result.kind, "ok");
+  }, { what: "a write is not acknowledged" });
+}
 
-      const ballast = `${disk.path}/ballast`;
-      await fillDisk(ballast);
+Deno.test("a node with a full disk", { ignore: !CAN_MOUNT }, async (t) => {
+  await using disk = await mountDisk(DISK_SIZE_MB);
+  await withCluster({ size: 1, directory: disk.path }, async (cluster) => {
+    const node = cluster.node(1);
+    okValue(await node.client.put("a", "before"));
+    const ballast = `${disk.path}/ballast`;
+    await fillDisk(ballast);
 
-      // Writes succeed until the log's preallocated space is used up.
-      const value = "x".repeat(500_000);
-      let refusals = 0;
-      await until(async () => {
-        const answer = await node.client.put("b", value, { timeoutMs: 1000 });
-        if (answer.kind !== "ok") refusals += 1;
-        return refusals > 0 || null;
-      }, { what: "a write is not acknowledged" });
-      await untilDisk(node, { isFull: true });
+    await step(t, "reports it once a write has failed", async () => {
+      await writeUntilFailure(node);
 
-      assertEquals(okValue(await node.client.get("a"))?.value, "before");
-      assertEquals(okValue(await node.client.get("a", { isStale: true }))?.value, "before");
+      await untilDiskReported(node, { isFull: true });
+    });
 
+    await step(t, "keeps serving reads", async () => {
+      const linearizableRead = okValue(await node.client.get("a"));
+      const staleRead = okValue(await node.client.get("a", { isStale: true }));
+
+      assertEquals(linearizableRead?.value, "before");
+      assertEquals(staleRead?.value, "before");
+    });
+
+    await step(t, "accepts writes again once space is freed", async () => {
       await Deno.remove(ballast);
-      await untilDisk(node, { isFull: false });
+
+      await untilDiskReported(node, { isFull: false });
       await untilWritable(node);
       okValue(await node.client.put("a", "after"));
+    });
 
+    await step(t, "keeps those writes across a crash", async () => {
       await node.kill();
       node.restart();
       await node.ready();
+
       assertEquals(okValue(await node.client.get("a"))?.value, "after");
     });
-  },
+  });
 });

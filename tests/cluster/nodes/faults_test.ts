@@ -1,6 +1,7 @@
 /**
  * Tests Raft's consistency under process faults. `checkHistories()` runs random clients against every node while it
- * injects each fault, and then checks their histories for linearizability.
+ * injects the faults in order, and then checks the `histories`, the operations that the clients have recorded, for
+ * linearizability. The cluster has three nodes, and each fault ends with all of them running.
  *
  * @module
  */
@@ -23,6 +24,7 @@ const FAULTS: readonly Fault[] = [
   ["the leader is frozen", async (cluster, histories) => {
     const leader = await cluster.leader();
     leader.freeze();
+    // This waits until the other two have elected a successor.
     await cluster.leader();
     await waitForOperations(histories, OPERATIONS);
 
@@ -37,6 +39,7 @@ const FAULTS: readonly Fault[] = [
     frozen.freeze();
     await waitForOperations(histories, OPERATIONS);
 
+    // The thawed follower is behind, and is now needed for the quorum.
     await killed.kill();
     frozen.thaw();
     await waitForOperations(histories, OPERATIONS / 2);
@@ -56,5 +59,6 @@ const FAULTS: readonly Fault[] = [
 Deno.test("client histories are linearizable while nodes are killed and frozen", () =>
   withCluster(
     { flags: { "raft-election-timeout": "600" } },
+    // The second pass hits a cluster that has already been through every fault.
     (cluster) => checkHistories(cluster, [...FAULTS, ...FAULTS]),
   ));

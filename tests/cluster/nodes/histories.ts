@@ -1,9 +1,14 @@
 /**
  * Records what concurrent clients of the key-value store and the log observe, and checks it for linearizability.
  *
+ * A history is a list of operations, each with its input, its output, and the times of its call and its return. It is
+ * linearizable if a single copy of the data, which applies each operation at an instant between those times, could have
+ * produced it. A request is `ok`, `refused` (it had no effect), or `unknown` (it may take effect at any later time).
+ *
  * @module
  */
 import { assert, assertEquals } from "@std/assert";
+import { setTimeout as delay } from "node:timers/promises";
 import { present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 import {
   type ClusterNode,
@@ -27,7 +32,15 @@ import {
 
 /** After this timeout, an operation's outcome is unknown. */
 const ANSWER_TIMEOUT_MS = 1000;
+/** The pause after a failure. Immediate retries would take CPU time from the nodes. */
+const BACKOFF_MS = 20;
+/** Few keys, so that the clients conflict. */
 const KEYS = ["a", "b", "c"];
+/** A client's ID is its node's ID plus one of these. It also seeds the client's random choices. */
+const CLIENT_ID_OFFSETS = { firstKv: 0, secondKv: 10, log: 20, finalReads: 100 };
+
+const NOT_FOUND = 404;
+const PRECONDITION_FAILED = 412;
 
 /** The clients' operations, with their results and times. */
 export interface Histories {
@@ -36,9 +49,9 @@ export interface Histories {
 }
 
 /** A fault's name, and a function that injects the fault and waits until clients are served again. */
-export type Fault = readonly [string, (cluster: NodeCluster, histories: Histories) => Promise<void>];
+export type Fault = readonly [name: string, inject: (cluster: NodeCluster, histories: Histories) => Promise<void>];
 
-/** Sends one request and records its outcome. A request that certainly had no effect is not recorded. */
+/** Sends one request, and records it unless it was refused. Returns its output, or null if it has none. */
 async function record<I, O>(
   history: HistoryOperation<I, O>[],
   client: number,
@@ -59,6 +72,7 @@ async function record<I, O>(
   return null;
 }
 
+/** Sends an operation on the key-value store, and translates the response into the output of the checker's model. */
 async function sendKv(client: NodeClient, input: KvInput): Promise<NodeClientResult<KvOutput>> {
   switch (input.type) {
     case "get":
@@ -72,26 +86,28 @@ async function sendKv(client: NodeClient, input: KvInput): Promise<NodeClientRes
       // Revision 0 means that the key must not exist.
       const condition = expected === null ? { if_revision: 0 } : { if_value: expected };
       const answer = await client.request("PUT", `/v1/kv/${key}`, { value: value ?? "", ...condition });
-      if (answer.kind === "refused" && answer.status === 412) {
+      if (answer.kind === "refused" && answer.status === PRECONDITION_FAILED) {
         const output = { type: "changed", changed: false } as const;
-        return { kind: "ok", status: 412, value: output };
+        return { kind: "ok", status: answer.status, value: output };
       }
       return mapResult(answer, () => ({ type: "changed", changed: true }));
     }
   }
 }
 
+/** Like {@linkcode sendKv}, for an operation on the log. */
 async function sendLog(client: NodeClient, input: LogModelInput): Promise<NodeClientResult<LogModelOutput>> {
   if (input.type === "append") {
     return mapResult(await client.append(input.value), (position) => ({ type: "appended", position }));
   }
   const answer = await client.request("GET", `/v1/log/${input.position}`);
-  if (answer.kind === "refused" && answer.status === 404) {
-    return { kind: "ok", status: 404, value: { type: "entry", value: null } };
+  if (answer.kind === "refused" && answer.status === NOT_FOUND) {
+    return { kind: "ok", status: answer.status, value: { type: "entry", value: null } };
   }
   return mapResult(answer, (value) => ({ type: "entry", value: (value as { data: string }).data }));
 }
 
+/** Picks a random operation. A compare-and-set expects the value that the client saw last, so that it can succeed. */
 function nextKvInput(random: Random, value: string, lastSeen: ReadonlyMap<string, string | null>): KvInput {
   const key = present(KEYS[randomBelow(random, KEYS.length)], "key");
   // 40% reads, 30% writes, 30% compare-and-set.
@@ -103,11 +119,10 @@ function nextKvInput(random: Random, value: string, lastSeen: ReadonlyMap<string
 }
 
 function clientOf({ api, token }: ClusterNode): NodeClient {
-  const timeoutMs = ANSWER_TIMEOUT_MS;
-  return new NodeClient({ api, token, timeoutMs });
+  return new NodeClient({ api, token, timeoutMs: ANSWER_TIMEOUT_MS });
 }
 
-/** Runs random key-value operations through one node while `isOn` returns true. */
+/** Runs random key-value operations through one node while `isRunning()`. Every written value is unique. */
 async function runKvClient(
   histories: Histories,
   id: number,
@@ -120,15 +135,13 @@ async function runKvClient(
   for (let n = 0; isRunning(); n++) {
     const input = nextKvInput(random, `${id}.${n}`, lastSeen);
     const output = await record(histories.kv, id, input, () => sendKv(client, input));
-    if (output?.type === "value") lastSeen.set(input.key, output.value);
-    else if (output && input.type !== "get" && input.type !== "delete") {
-      lastSeen.set(input.key, input.value);
-    }
-    if (output === null) await backOff();
+    if (output === null) await delay(BACKOFF_MS);
+    else if (output.type === "value") lastSeen.set(input.key, output.value);
+    else if (input.type === "put" || input.type === "compare_and_set") lastSeen.set(input.key, input.value);
   }
 }
 
-/** Appends and reads around the end of the log. */
+/** Appends to the log, or reads one of the three positions after the last that it knows, where appends race with it. */
 async function runLogClient(
   histories: Histories,
   id: number,
@@ -145,13 +158,8 @@ async function runLogClient(
     const output = await record(histories.log, id, input, () => sendLog(client, input));
     if (output?.type === "appended") end = output.position;
     if (output?.type === "entry" && output.value !== null) end += 1;
-    if (output === null) await backOff();
+    if (output === null) await delay(BACKOFF_MS);
   }
-}
-
-/** Pauses after a failure. Immediate retries would take CPU time from the nodes. */
-function backOff(): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, 20));
 }
 
 /** Waits until `count` more operations are recorded. */
@@ -160,12 +168,12 @@ export async function waitForOperations({ kv, log }: Histories, count: number): 
   await until(() => kv.length + log.length >= target || null, { what: `${count} more operations are answered` });
 }
 
-/** Reads everything at the end, through every node. */
-async function readAll(cluster: NodeCluster, histories: Histories): Promise<void> {
+/** Reads every key through every node, so that a write that was lost late also shows in the history. */
+async function recordFinalReads(cluster: NodeCluster, histories: Histories): Promise<void> {
   for (const { id, client } of cluster.nodes) {
     for (const key of KEYS) {
       const input = { type: "get", key } as const;
-      const output = await record(histories.kv, 100 + id, input, () => sendKv(client, input));
+      const output = await record(histories.kv, CLIENT_ID_OFFSETS.finalReads + id, input, () => sendKv(client, input));
       assert(output !== null, `node ${id} does not answer`);
     }
   }
@@ -175,6 +183,7 @@ function assertLinearizable({ kv, log }: Histories): void {
   const kvVerdict = checkLinearizable(createKvModel(kv), kv);
   if (kvVerdict.type === "illegal") throw new Error(kvVerdict.report);
   assertEquals(kvVerdict.type, "linearizable");
+
   const logVerdict = checkLinearizable(createLogModel(log), log);
   if (logVerdict.type === "illegal") throw new Error(logVerdict.report);
   assertEquals(logVerdict.type, "linearizable");
@@ -192,6 +201,7 @@ async function assertSameLogs(cluster: NodeCluster, { log }: Histories): Promise
     if (operation.type !== "completed") continue;
     const { input, output } = operation;
     if (input.type !== "append" || output.type !== "appended") continue;
+    // Positions count from 1.
     assertEquals(first[output.position - 1], input.value);
   }
 }
@@ -206,11 +216,10 @@ export async function checkHistories(cluster: NodeCluster, faults: readonly Faul
   let running = true;
   const isRunning = (): boolean => running;
 
-  // Each node gets three clients. The offsets only keep their IDs distinct.
   const clients = cluster.nodes.flatMap((node) => [
-    runKvClient(histories, node.id, node, isRunning),
-    runKvClient(histories, 10 + node.id, node, isRunning),
-    runLogClient(histories, 20 + node.id, node, isRunning),
+    runKvClient(histories, CLIENT_ID_OFFSETS.firstKv + node.id, node, isRunning),
+    runKvClient(histories, CLIENT_ID_OFFSETS.secondKv + node.id, node, isRunning),
+    runLogClient(histories, CLIENT_ID_OFFSETS.log + node.id, node, isRunning),
   ]);
 
   try {
@@ -225,7 +234,7 @@ export async function checkHistories(cluster: NodeCluster, faults: readonly Faul
   }
 
   await cluster.ready();
-  await readAll(cluster, histories);
+  await recordFinalReads(cluster, histories);
 
   assertLinearizable(histories);
   await assertSameLogs(cluster, histories);

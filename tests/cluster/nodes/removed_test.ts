@@ -1,9 +1,13 @@
 /**
  * Tests that a removed member's credentials are worthless, and that an absent member's remain valid.
  *
+ * A member authenticates to its peers with its own key pair, and a joining node with the cluster's secret. A member's
+ * incarnation is a random number that identifies its data directory. The impostor is a bare Raft transport that uses
+ * the files of a removed member. Each cluster starts with three nodes, and a test's steps share it and run in order.
+ *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present, systemClock } from "../../../base/mod.ts";
 import {
@@ -20,9 +24,9 @@ import { freePort } from "../../kits/base/ports.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, untilLogged } from "../../kits/nodes/node_kit.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
+import { step } from "./steps.ts";
 
-/** How many requests `tryAllRequests()` makes. */
-const REQUEST_COUNT = 5;
+const REQUEST_TIMEOUT_MS = 5000;
 
 /** What is on the disk of a machine that was a member. */
 interface StolenCredentials {
@@ -36,8 +40,15 @@ interface StolenCredentials {
 interface Identity {
   readonly id: number;
   readonly incarnation: number;
-  /** The log index of the membership configuration that it claims to belong to. */
-  readonly index: number;
+  /** The log index of the membership configuration that it claims to belong to; 0 for none. */
+  readonly configurationIndex: number;
+}
+
+interface Impostor extends AsyncDisposable {
+  readonly identity: Identity;
+  readonly transport: HttpTransport;
+  /** The reasons for which its handshakes were refused, in order. */
+  readonly refusals: readonly string[];
 }
 
 async function readKeyPairs({ directory }: ClusterNode): Promise<KeyPair[]> {
@@ -46,7 +57,7 @@ async function readKeyPairs({ directory }: ClusterNode): Promise<KeyPair[]> {
 }
 
 async function stealCredentials(cluster: NodeCluster, node: ClusterNode): Promise<StolenCredentials> {
-  const secret = await Deno.readTextFile(join(node.directory, "..", "secret"));
+  const secret = await Deno.readTextFile(node.secretFile);
   const members = new Map<number, ListedMember>();
   for (const { id, incarnation } of await getMembers(node)) {
     const [pair] = await readKeyPairs(cluster.node(id));
@@ -55,167 +66,135 @@ async function stealCredentials(cluster: NodeCluster, node: ClusterNode): Promis
   return { secret: new TextEncoder().encode(secret.trim()), pairs: await readKeyPairs(node), members };
 }
 
-/** Runs a function with a bare transport that authenticates with stolen credentials. */
-async function withImpostor(
-  { secret, pairs, members }: StolenCredentials,
-  { id, incarnation, index }: Identity,
-  run: (impostor: HttpTransport, refusals: string[]) => Promise<void>,
-): Promise<void> {
+/** Returns a member's true identity, as the leader knows it now. */
+async function identityOf({ id }: ClusterNode, leader: ClusterNode): Promise<Identity> {
+  const { incarnation } = present((await getMembers(leader)).find((member) => member.id === id), `node ${id}`);
+  const { configuration_index } = await leader.client.read<{ configuration_index: number }>("/v1/nodes");
+  return { id, incarnation, configurationIndex: configuration_index };
+}
+
+async function startImpostor({ secret, pairs, members }: StolenCredentials, identity: Identity): Promise<Impostor> {
   const refusals: string[] = [];
-  const impostor = createHttpTransport({
-    nodeId: id,
-    incarnation,
+  const transport = createHttpTransport({
+    nodeId: identity.id,
+    incarnation: identity.incarnation,
     clusterId: "pgraft_cluster",
     secret,
     keys: {
       memberOf: (id) => members.get(id) ?? null,
-      index: () => index,
-      ownIndex: () => index,
+      index: () => identity.configurationIndex,
+      ownIndex: () => identity.configurationIndex,
       isCommitted: () => true,
       sign: (data) => signWith(pairs, data),
       onUnknownPeer: () => {},
     },
     listen: { host: "127.0.0.1", port: freePort() },
-    wire: createPeerDialer({
-      clock: systemClock(),
-      tls: null,
-      onTlsFailure: () => {},
-      onListening: () => {},
-    }),
+    wire: createPeerDialer({ clock: systemClock(), tls: null, onTlsFailure: () => {}, onListening: () => {} }),
     onRefused: (_peer, reason) => refusals.push(reason),
   });
-  await impostor.start({ message: () => {}, gone: () => {}, present: () => {} });
-  try {
-    await run(impostor, refusals);
-  } finally {
-    await impostor.stop();
-  }
+  await transport.start({ message: () => {}, gone: () => {}, present: () => {} });
+  return { identity, transport, refusals, [Symbol.asyncDispose]: () => transport.stop() };
 }
 
-async function refusalReasonOf(request: Promise<unknown>): Promise<string> {
-  try {
-    return JSON.stringify(await request);
-  } catch (error) {
-    assert(error instanceof HandshakeRefusedError, String(error));
-    return error.reason;
-  }
-}
-
-/** Tries a download, a removal, a join, a member listing and a stream. Returns why each was refused. */
-async function tryAllRequests(
-  impostor: HttpTransport,
-  refusals: string[],
-  { id, raft: address }: ClusterNode,
-  { id: ownId, incarnation }: Identity,
-): Promise<string[]> {
-  const download = async (): Promise<void> => {
-    const pieces = impostor.download({ id, address }, `clone-${ownId}-0`, { idleTimeoutMs: 5000 });
-    for await (const _piece of pieces);
+/** Tries each kind of request that peers make, and asserts that `member` refuses all for `reason`. */
+async function assertAllRequestsRefused(impostor: Impostor, member: ClusterNode, reason: string): Promise<void> {
+  const { identity: { id, incarnation }, transport, refusals } = impostor;
+  const peer = { id: member.id, address: member.raft };
+  const call = (name: string, body: object): Promise<unknown> =>
+    transport.call(peer, name, new TextEncoder().encode(JSON.stringify(body)), { timeoutMs: REQUEST_TIMEOUT_MS });
+  const changeMembership = (request: object): Promise<unknown> => call("membership", { request, mayForward: true });
+  const requests = {
+    "a download of the database": () =>
+      Array.fromAsync(transport.download(peer, `clone-${id}-0`, { idleTimeoutMs: REQUEST_TIMEOUT_MS })),
+    "the removal of a member": () => changeMembership({ kind: "remove", id: 2, force: true }),
+    "a join": () => changeMembership({ kind: "join", id, incarnation, address: "127.0.0.1:7777", key: "k" }),
+    "a listing of the members": () => call("members", {}),
   };
-  const call = async (name: string, value: unknown): Promise<unknown> => {
-    const body = new TextEncoder().encode(JSON.stringify(value));
-    const answer = await impostor.call({ id, address }, name, body, { timeoutMs: 5000 });
-    return JSON.parse(new TextDecoder().decode(answer)).code;
-  };
-  const request = { kind: "remove", id: 2, force: true };
-  const join = { kind: "join", id: ownId, incarnation, address: "127.0.0.1:7777", key: "k" };
-  impostor.setPeers(new Map([[id, address]]));
-  const stream = until(() => refusals[0] ?? null, { what: "the stream is refused" });
 
-  return [
-    await refusalReasonOf(download()),
-    await refusalReasonOf(call("membership", { request, mayForward: true })),
-    await refusalReasonOf(call("membership", { request: join, mayForward: true })),
-    await refusalReasonOf(call("members", {})),
-    await stream,
-  ];
+  // A transport asks each peer for its stream of Raft messages as soon as it knows the address.
+  transport.setPeers(new Map([[peer.id, peer.address]]));
+  for (const [name, send] of Object.entries(requests)) {
+    const error = await assertRejects(send, HandshakeRefusedError);
+    assertEquals(error.reason, reason, name);
+  }
+  const streamRefusal = await until(() => refusals[0] ?? null, { what: "the stream is refused" });
+  assertEquals(streamRefusal, reason);
 }
 
-async function configurationIndexOf({ client }: ClusterNode): Promise<number> {
-  const answer = okValue(await client.request("GET", "/v1/nodes"));
-  return (answer as { configuration_index: number }).configuration_index;
+/** Gives the cluster a secret as pgraft generates it. Only such a secret is rotated when a member is removed. */
+function writeGeneratedSecret(root: string): Promise<void> {
+  return Deno.writeTextFile(join(root, "secret"), generateClusterSecret());
 }
 
-Deno.test("a removed machine cannot authenticate with the files on its disk, under any identity", () =>
-  withCluster(
-    { prepare: (root) => Deno.writeTextFile(join(root, "secret"), generateClusterSecret()) },
-    async (cluster) => {
-      const leader = await cluster.leader();
-      const [other, removed] = cluster.nodes.filter((node) => node !== leader);
-      assert(other && removed);
-      const credentials = await stealCredentials(cluster, removed);
-      const members = await getMembers(leader);
-      const incarnationOf = (id: number): number =>
-        present(members.find((member) => member.id === id), `node ${id}`).incarnation;
-      const index = await configurationIndexOf(leader);
+Deno.test("a removed machine", (t) =>
+  withCluster({ prepare: writeGeneratedSecret }, async (cluster) => {
+    const leader = await cluster.leader();
+    const [other, removed] = cluster.nodes.filter((node) => node !== leader);
+    assert(other && removed);
+    const credentials = await stealCredentials(cluster, removed);
+    const ownIdentity = await identityOf(removed, leader);
+    const otherIdentity = await identityOf(other, leader);
 
+    await step(t, "learns of its removal", async () => {
       okValue(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
 
       await untilLogged(removed, MEMBERS.nodeRemoved);
       assertEquals((await getStatus(removed)).state, "removed");
-      await removed.kill();
+    });
 
-      const cases: [description: string, identity: Identity, reasons: string[]][] = [
-        [
-          "as itself",
-          { id: removed.id, incarnation: incarnationOf(removed.id), index },
-          Array(REQUEST_COUNT).fill("removed"),
-        ],
-        [
-          "as another member",
-          { id: other.id, incarnation: incarnationOf(other.id), index },
-          Array(REQUEST_COUNT).fill("wrong_key"),
-        ],
-        [
-          "as a new node",
-          { id: 777, incarnation: 1, index: 0 },
-          // The removal has rotated the cluster secret.
-          Array(REQUEST_COUNT).fill("wrong_secret"),
-        ],
-      ];
-      for (const [what, identity, expected] of cases) {
-        await withImpostor(credentials, identity, async (impostor, refusals) => {
-          const answers = await tryAllRequests(impostor, refusals, leader, identity);
-          assertEquals(answers, expected, what);
-        });
-      }
+    await removed.kill();
+
+    await step(t, "cannot authenticate as itself", async () => {
+      await using impostor = await startImpostor(credentials, ownIdentity);
+
+      await assertAllRequestsRefused(impostor, leader, "removed");
+    });
+
+    await step(t, "cannot authenticate as another member, whose private key it lacks", async () => {
+      await using impostor = await startImpostor(credentials, otherIdentity);
+
+      await assertAllRequestsRefused(impostor, leader, "wrong_key");
+    });
+
+    await step(t, "cannot authenticate as a new node, because the removal has rotated the secret", async () => {
+      await using impostor = await startImpostor(credentials, { id: 777, incarnation: 1, configurationIndex: 0 });
+
+      await assertAllRequestsRefused(impostor, leader, "wrong_secret");
+    });
+
+    await step(t, "has not changed the membership with these attempts", async () => {
       assertEquals((await getMembers(leader)).length, 2);
-    },
-  ));
+    });
+  }));
 
-/** Adds node 4, transfers the leadership to it, and writes a key through it. */
-async function addNodeAndMakeItLeader(cluster: NodeCluster, away: ClusterNode): Promise<ClusterNode> {
-  const [member] = cluster.up();
-  assert(member);
+/** Adds node 4, and transfers the leadership to it. */
+async function addNewLeader(cluster: NodeCluster): Promise<ClusterNode> {
+  const member = present(cluster.up()[0], "a running member");
   const peers = cluster.up().map(({ raft }) => raft).join(",");
   const newcomer = cluster.add(4, { "cluster-join": peers });
   await newcomer.ready();
-  await until(async () => (await getMembers(member)).some(({ id, role }) => id === 4 && role === "voter") || null, {
-    what: "the new member votes",
-  });
-
-  okValue(await member.client.request("POST", "/v1/transfer", { target: 4 }));
-  okValue(await newcomer.client.put("while", `${away.id} was away`));
+  await until(async () => {
+    const members = await getMembers(member);
+    assertEquals(members.find(({ id }) => id === newcomer.id)?.role, "voter");
+  }, { what: "the new member votes" });
+  okValue(await member.client.request("POST", "/v1/transfer", { target: newcomer.id }));
   return newcomer;
 }
 
-Deno.test(
-  "a member catches up under a leader that joined while it was down",
-  () =>
-    withCluster({}, async (cluster) => {
-      const away = present(cluster.nodes[2], "node 3");
-      okValue(await away.client.put("before", "1"));
-      await away.kill();
+Deno.test("a member catches up under a leader that joined while it was down", () =>
+  withCluster({}, async (cluster) => {
+    const absent = cluster.node(3);
+    okValue(await absent.client.put("before", "1"));
+    await absent.kill();
+    const newLeader = await addNewLeader(cluster);
+    okValue(await newLeader.client.put("while", "3 was away"));
 
-      const leader = await addNodeAndMakeItLeader(cluster, away);
+    absent.restart();
+    await absent.ready();
 
-      away.restart();
-      await away.ready();
-
-      await until(async () => okValue(await away.client.get("while"))?.value === "3 was away" || null, {
-        what: "the member has the write that it missed",
-      });
-      assertEquals((await cluster.leader()).id, leader.id);
-      assertEquals((await getMembers(away)).length, 4);
-    }),
-);
+    await until(async () => assertEquals(okValue(await absent.client.get("while"))?.value, "3 was away"), {
+      what: "the member has the write that it missed",
+    });
+    assertEquals((await cluster.leader()).id, newLeader.id);
+    assertEquals((await getMembers(absent)).length, 4);
+  }));

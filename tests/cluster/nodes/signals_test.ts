@@ -1,61 +1,75 @@
-import { assert, assertEquals } from "@std/assert";
+/**
+ * Tests how a single node handles SIGHUP and SIGUSR1. `untilLogged()` waits for a pattern in its output.
+ *
+ * @module
+ */
+import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
-import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { type ClusterNode, type ClusterOptions, until, withCluster } from "../../kits/nodes/mod.ts";
+import { untilLogged } from "../../kits/nodes/node_kit.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
+import { step } from "./steps.ts";
 
 const RELOADED_UNCHANGED = /code=config_reloaded changes=0/;
 
 /** Deno starts to listen for SIGUSR1 this long after the program has started. */
 const DEBUGGER_SIGNAL_DELAY_MS = 500;
 
-async function untilOutputMatches(node: ClusterNode, text: RegExp): Promise<void> {
-  await until(() => text.test(node.output()) || null, { what: `the node writes ${text}` });
+/** One node, which reads its `configFile`. That starts with the log level `info`. */
+const NODE_WITH_CONFIG_FILE: ClusterOptions = {
+  size: 1,
+  prepare: (root) => Deno.writeTextFile(join(root, "pgraft.conf"), "[log]\nlevel = info"),
+  ownFlags: ({ configFile }) => ({ config: configFile }),
+};
+
+async function reloadWith(node: ClusterNode, configuration: string): Promise<void> {
+  await Deno.writeTextFile(node.configFile, configuration);
+  node.process().signal("SIGHUP");
 }
 
-Deno.test("SIGHUP reloads the configuration and logs what changed, and an invalid file does not stop the node", () => {
-  let file = "";
-  const configure = (...lines: readonly string[]): Promise<void> => Deno.writeTextFile(file, lines.join("\n"));
-  return withCluster({
-    size: 1,
-    prepare: async (root) => {
-      file = join(root, "pgraft.conf");
-      await configure("[log]", "level = info");
-    },
-    ownFlags: () => ({ config: file }),
-  }, async (cluster) => {
+Deno.test("SIGHUP reloads the configuration", (t) =>
+  withCluster(NODE_WITH_CONFIG_FILE, async (cluster) => {
     const node = cluster.node(1);
-    const sendSighup = (): void => node.process().signal("SIGHUP");
 
-    sendSighup();
-    await untilOutputMatches(node, RELOADED_UNCHANGED);
+    await step(t, "an unchanged file is logged as such", async () => {
+      node.process().signal("SIGHUP");
 
-    await configure("[log]", "level = debug", "[node]", "nice = -3");
-    sendSighup();
-    await untilOutputMatches(node, /code=config_reloaded .*applied=log\.level.*needs_restart=node\.nice/);
-    const level = okValue(await node.client.request("GET", "/v1/log-level"));
-    assertEquals(level, { level: "debug", configured: "debug" });
+      await untilLogged(node, RELOADED_UNCHANGED);
+    });
 
-    await configure("[log]", "level = loud");
-    sendSighup();
-    await untilOutputMatches(node, /code=config_invalid .*log\.level/);
-    assert(node.isUp());
-    await node.ready();
-  });
-});
+    await step(t, "the log tells applied settings from those that need a restart", async () => {
+      await reloadWith(node, "[log]\nlevel = debug\n[node]\nnice = -3");
+
+      await untilLogged(node, /code=config_reloaded .*applied=log\.level.*needs_restart=node\.nice/);
+    });
+
+    await step(t, "the log level from the previous step is in effect", async () => {
+      assertEquals(await node.client.read("/v1/log-level"), { level: "debug", configured: "debug" });
+    });
+
+    await step(t, "an invalid file does not stop the node", async () => {
+      await reloadWith(node, "[log]\nlevel = loud");
+
+      await untilLogged(node, /code=config_invalid .*log\.level/);
+      assert(node.isUp());
+      await node.ready();
+    });
+  }));
 
 Deno.test("SIGHUP reopens the log file after a rotation", () =>
   withCluster({ size: 1, ownFlags: ({ directory }) => ({ "log-file": `${directory}.log` }) }, async (cluster) => {
     const node = cluster.node(1);
-    const path = `${node.directory}.log`;
+    const logFile = `${node.directory}.log`;
+    const rotatedFile = `${logFile}.1`;
+    await Deno.rename(logFile, rotatedFile);
 
-    await Deno.rename(path, `${path}.1`);
     node.process().signal("SIGHUP");
 
-    await until(async () => (await Deno.readTextFile(path)).includes("code=config_reloaded") || null, {
+    await until(async () => assertStringIncludes(await Deno.readTextFile(logFile), "code=config_reloaded"), {
       what: "the node logs to the new file",
     });
-    assert(SERVE.apiReady.test(await Deno.readTextFile(`${path}.1`)));
+    assertMatch(await Deno.readTextFile(rotatedFile), SERVE.apiReady);
   }));
 
 Deno.test("SIGUSR1 does not open a debugger port", () =>
@@ -65,10 +79,9 @@ Deno.test("SIGUSR1 does not open a debugger port", () =>
 
     node.process().signal("SIGUSR1");
     await node.ready();
-
     // The logged reload shows that the node has handled the earlier signal.
     node.process().signal("SIGHUP");
-    await untilOutputMatches(node, RELOADED_UNCHANGED);
+    await untilLogged(node, RELOADED_UNCHANGED);
 
-    assertEquals(node.output().match(/.*(debugger|inspector).*/i), null);
+    assertNotMatch(node.output(), /debugger|inspector/i);
   }));

@@ -1,128 +1,139 @@
 /**
- * Tests TLS on a node's HTTP API, and `ctl` as its client.
+ * Tests TLS on the HTTP API of a single node, and `pgraft ctl` as its client. A test's steps share the node and run in
+ * order. `until()` repeats a function until it no longer throws.
  *
  * @module
  */
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { once } from "node:events";
 import { join } from "node:path";
 import tls from "node:tls";
-import { present } from "../../../base/mod.ts";
-import { allocatePorts } from "../../kits/base/ports.ts";
-import { makeAuthority, replaceFiles, withCertificates } from "../../kits/certificates/mod.ts";
-import { chownToNodeUser, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
+import { pathExists, present } from "../../../base/mod.ts";
+import { freePort } from "../../kits/base/ports.ts";
+import {
+  type Authority,
+  type CertificateFiles,
+  makeAuthority,
+  replaceFiles,
+  withCertificates,
+} from "../../kits/certificates/mod.ts";
+import { chownToNodeUser, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
+import { tryTool } from "../../kits/programs.ts";
+import { step } from "./steps.ts";
 
-interface ApiNode {
-  readonly api: string;
-  readonly process: ManagedProcess;
+const FIRST_TOKEN = "an-old-token-of-some-length";
+const SECOND_TOKEN = "a-new-token-of-some-length";
+
+const EXIT_FAILURE = 1;
+/** For a wrong command line or configuration. */
+const EXIT_USAGE = 2;
+
+/** `ctl` retries a failed connection until its timeout, so this one is short. */
+const QUICK_STATUS = ["--timeout", "1", "status"];
+
+interface NodeOptions {
   readonly directory: string;
+  readonly authority: Authority;
+  /** The certificate that the API serves. */
+  readonly certificate: CertificateFiles;
+  /** If set, the API requires client certificates, and the test's client presents this one. */
+  readonly clientCertificate?: CertificateFiles;
 }
 
-/** Runs a node alone whose API is configured by `flags`. */
-async function withApiNode(
-  directory: string,
-  flags: readonly string[],
-  run: (node: ApiNode) => Promise<void>,
-): Promise<void> {
-  const [raft = 0, port = 0] = allocatePorts(2);
+interface ApiNode {
+  readonly port: number;
+  /** The API's address, as `127.0.0.1:port`. */
+  readonly api: string;
+  /** A client that trusts the node's CA. */
+  readonly client: Deno.HttpClient;
+  /** The file from which the node reads its admin token. It starts with `FIRST_TOKEN`. */
+  readonly tokenFile: string;
+  /** A copy for `ctl`, because the node's own file belongs to the node's user. */
+  readonly ctlTokenFile: string;
+}
+
+async function createClient({ authority, clientCertificate }: NodeOptions): Promise<Deno.HttpClient> {
+  const caCerts = [await Deno.readTextFile(authority.ca)];
+  if (!clientCertificate) return Deno.createHttpClient({ caCerts });
+  const cert = await Deno.readTextFile(clientCertificate.cert);
+  const key = await Deno.readTextFile(clientCertificate.key);
+  return Deno.createHttpClient({ caCerts, cert, key });
+}
+
+/** Returns the arguments that serve a cluster of one node, without PostgreSQL. */
+function serveArgs(dataDirectory: string, raftPort: number): string[] {
+  return [
+    "serve",
+    "--node-id=1",
+    `--node-data-dir=${dataDirectory}`,
+    `--cluster-members=1@127.0.0.1:${raftPort}`,
+    `--raft-listen=127.0.0.1:${raftPort}`,
+    "--postgresql-managed=false",
+  ];
+}
+
+/** Runs a function with a node that is ready, and whose API uses TLS. */
+async function withApiNode(options: NodeOptions, run: (node: ApiNode) => Promise<void>): Promise<void> {
+  const { directory, authority, certificate, clientCertificate } = options;
+  const tokenFile = join(directory, "token");
+  const ctlTokenFile = join(directory, "caller.token");
+  for (const path of [tokenFile, ctlTokenFile]) await Deno.writeTextFile(path, FIRST_TOKEN, { mode: 0o600 });
+  await chownToNodeUser(tokenFile);
+  const port = freePort();
   const api = `127.0.0.1:${port}`;
-  const node = startProcess({
+
+  await using process = startProcess({
     name: "node",
     command: Deno.execPath(),
     args: [
-      ...[...RUN_PGRAFT, "serve", "--node-id=1"],
-      `--node-data-dir=${join(directory, "data")}`,
-      `--cluster-members=1@127.0.0.1:${raft}`,
-      `--raft-listen=127.0.0.1:${raft}`,
+      ...RUN_PGRAFT,
+      ...serveArgs(join(directory, "data"), freePort()),
       `--api-listen=${api}`,
-      "--postgresql-managed=false",
-      ...flags,
+      `--api-tls-cert=${certificate.cert}`,
+      `--api-tls-key=${certificate.key}`,
+      `--api-tls-ca=${authority.ca}`,
+      `--api-token-file=${tokenFile}`,
+      ...clientCertificate ? ["--api-tls-verify-clients=true"] : [],
     ],
   });
+  using client = await createClient(options);
   try {
-    await run({ api, process: node, directory });
+    await until(async () => {
+      const response = await fetch(`https://${api}/readyz`, { client });
+      assert(response.ok, await response.text());
+    }, { what: "the node is ready" });
+    await run({ port, api, client, tokenFile, ctlTokenFile });
   } catch (error) {
-    throw new Error(`It failed; the node wrote\n${node.output()}`, { cause: error });
-  } finally {
-    await node.kill();
+    throw new Error(`It failed; the node wrote\n${process.output()}`, { cause: error });
   }
 }
 
-interface CommandResult {
-  readonly code: number;
-  readonly out: string;
-  readonly err: string;
+function pgraft(...args: string[]): ReturnType<typeof tryTool> {
+  return tryTool([Deno.execPath(), ...RUN_PGRAFT, ...args]);
 }
 
-async function ctl(args: readonly string[]): Promise<CommandResult> {
-  const { code, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: [...RUN_PGRAFT, "ctl", ...args],
-    stdin: "null",
-  }).output();
-  const decoder = new TextDecoder();
-  return { code, out: decoder.decode(stdout), err: decoder.decode(stderr) };
+async function assertCtlSucceeds(args: readonly string[]): Promise<void> {
+  const { code, stderr } = await pgraft("ctl", ...args);
+  assertEquals(code, 0, stderr);
 }
 
-async function untilReady({ api }: ApiNode, client: Deno.HttpClient): Promise<void> {
-  await until(async () => {
-    try {
-      const response = await fetch(`https://${api}/readyz`, { client });
-      await response.body?.cancel();
-      return response.ok || null;
-    } catch {
-      return null;
-    }
-  }, { what: "the node is ready" });
+async function assertCtlFails(args: readonly string[], message: RegExp, exitCode = EXIT_FAILURE): Promise<void> {
+  const { code, stderr } = await pgraft("ctl", ...args);
+  assertEquals(code, exitCode, stderr);
+  assertMatch(stderr, message);
 }
 
 /** Returns the common name of the certificate that a new connection receives. */
-async function servedCommonName({ api }: ApiNode, ca: string): Promise<string> {
-  const [host = "", port = ""] = api.split(":");
-  const { promise, resolve, reject } = Promise.withResolvers<string>();
-  const socket = tls.connect({ host, port: Number(port), ca }, () => {
-    resolve(String(socket.getPeerCertificate().subject.CN));
-    socket.destroy();
-  });
-  socket.on("error", reject);
-  const closed = new Promise<void>((done) => socket.once("close", done));
-  const name = await promise;
-  await closed;
+async function servedCommonName({ port }: ApiNode, authority: Authority): Promise<string> {
+  const socket = tls.connect({ host: "127.0.0.1", port, ca: await Deno.readTextFile(authority.ca) });
+  await once(socket, "secureConnect");
+  const name = String(socket.getPeerCertificate().subject.CN);
+  await once(socket.destroy(), "close");
   return name;
 }
 
-/** Follows the keys of a node over one connection, from now until it is cancelled. */
-async function watchKeys(
-  { api }: ApiNode,
-  token: string,
-  client: Deno.HttpClient,
-): Promise<{ text(): string; hasEnded(): boolean; stop(): Promise<void> }> {
-  const response = await fetch(`https://${api}/v1/watch?from=1`, {
-    client,
-    headers: { authorization: `Bearer ${token}` },
-  });
-  assertEquals(response.status, 200);
-  const reader = present(response.body, "a body").getReader();
-  const decoder = new TextDecoder();
-  let text = "";
-  let hasEnded = false;
-  const reading = (async () => {
-    while (true) {
-      const { done, value } = await reader.read();
-      hasEnded = done;
-      if (done) return;
-      text += decoder.decode(value, { stream: true });
-    }
-  })();
-  return {
-    text: () => text,
-    hasEnded: () => hasEnded,
-    stop: async () => {
-      await reader.cancel();
-      await reading;
-    },
-  };
-}
-
-async function putKey({ api }: ApiNode, key: string, token: string, client: Deno.HttpClient): Promise<number> {
+/** Writes a key, and returns the HTTP status. */
+async function putKey({ api, client }: ApiNode, key: string, token: string): Promise<number> {
   const response = await fetch(`https://${api}/v1/kv/${key}`, {
     client,
     method: "PUT",
@@ -133,160 +144,173 @@ async function putKey({ api }: ApiNode, key: string, token: string, client: Deno
   return response.status;
 }
 
-const OLD_TOKEN = "an-old-token-of-some-length";
-const NEW_TOKEN = "a-new-token-of-some-length";
+/** Creates a token that is stored in the cluster, and so does not depend on the token file. */
+async function createReadToken({ api, client }: ApiNode): Promise<string> {
+  const response = await fetch(`https://${api}/v1/tokens`, {
+    client,
+    method: "POST",
+    headers: { authorization: `Bearer ${FIRST_TOKEN}` },
+    body: JSON.stringify({ name: "reader", permission: "read" }),
+  });
+  assertEquals(response.status, 201);
+  return (await response.json()).token;
+}
 
-Deno.test("the API reloads its certificate and token, and ends only the streams of the replaced token", () =>
+/** An open stream of the changes to all keys. */
+interface Watch extends AsyncDisposable {
+  hasSeen(key: string): boolean;
+  hasEnded(): boolean;
+}
+
+async function watchKeys({ api, client }: ApiNode, token: string): Promise<Watch> {
+  const headers = { authorization: `Bearer ${token}` };
+  const response = await fetch(`https://${api}/v1/watch?from=1`, { client, headers });
+  assertEquals(response.status, 200);
+  const reader = present(response.body, "a body").getReader();
+  const decoder = new TextDecoder();
+  let text = "";
+  let hasEnded = false;
+  const reading = (async () => {
+    while (!hasEnded) {
+      const { done, value } = await reader.read();
+      text += decoder.decode(value, { stream: true });
+      hasEnded = done;
+    }
+  })();
+  return {
+    hasSeen: (key) => text.includes(`"${key}"`),
+    hasEnded: () => hasEnded,
+    async [Symbol.asyncDispose](): Promise<void> {
+      await reader.cancel();
+      await reading;
+    },
+  };
+}
+
+Deno.test("an API with TLS", (t) =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const names = "IP:127.0.0.1";
     const certificate = await authority.issue("old", { names });
-    const tokenFile = join(directory, "token");
-    await Deno.writeTextFile(tokenFile, OLD_TOKEN, { mode: 0o600 });
-    await chownToNodeUser(tokenFile);
-    const ca = await Deno.readTextFile(authority.ca);
 
-    await withApiNode(directory, [
-      `--api-tls-cert=${certificate.cert}`,
-      `--api-tls-key=${certificate.key}`,
-      `--api-tls-ca=${authority.ca}`,
-      `--api-token-file=${tokenFile}`,
-    ], async (node) => {
-      using client = Deno.createHttpClient({ caCerts: [ca] });
-      await untilReady(node, client);
+    await withApiNode({ directory, authority, certificate }, async (node) => {
+      const trustCa = ["--ca-file", authority.ca];
+      await using readTokenWatch = await watchKeys(node, await createReadToken(node));
+      await using firstTokenWatch = await watchKeys(node, FIRST_TOKEN);
 
-      const created = await fetch(`https://${node.api}/v1/tokens`, {
-        client,
-        method: "POST",
-        headers: { authorization: `Bearer ${OLD_TOKEN}` },
-        body: JSON.stringify({ name: "reader", permission: "read" }),
-      });
-      assertEquals(created.status, 201);
-      const { token: readToken } = await created.json();
-      const readerWatch = await watchKeys(node, readToken, client);
-      const oldTokenWatch = await watchKeys(node, OLD_TOKEN, client);
-
-      assertEquals(await putKey(node, "before", OLD_TOKEN, client), 200);
-      assertEquals(await servedCommonName(node, ca), "old");
-      await assertCtlSpeaksTls(node, authority.ca, await writeCallerToken(node));
-
-      await Deno.writeTextFile(tokenFile, NEW_TOKEN);
-      await replaceFiles(await authority.issue("new", { names }), certificate);
-      await until(async () => await servedCommonName(node, ca) === "new" || null, {
-        what: "new connections receive the new certificate",
-      });
-      await until(async () => await putKey(node, "after", NEW_TOKEN, client) === 200 || null, {
-        what: "the new token is accepted",
+      await step(t, "accepts the token from its file", async () => {
+        assertEquals(await putKey(node, "before", FIRST_TOKEN), 200);
       });
 
-      assertEquals(await putKey(node, "never", OLD_TOKEN, client), 401);
-      await until(() => /"after"/.test(readerWatch.text()) || null, {
-        what: "the stream of the other token continues",
+      await step(t, "serves its certificate", async () => {
+        assertEquals(await servedCommonName(node, authority), "old");
       });
-      await until(() => oldTokenWatch.hasEnded() || /"after"/.test(oldTokenWatch.text()) || null, {
-        what: "the replaced token's stream has ended, or has received the write",
+
+      await step(t, "is reached by ctl with the CA's certificate", async () => {
+        await assertCtlSucceeds([...trustCa, "--token-file", node.ctlTokenFile, "--api", node.api, "status"]);
       });
-      await Promise.all([readerWatch.stop(), oldTokenWatch.stop()]);
-      assertEquals(/"after"/.test(oldTokenWatch.text()), false, "the replaced token still receives changes");
+
+      await step(t, "is not reached by ctl over plain HTTP", async () => {
+        await assertCtlFails(["--api", node.api, ...QUICK_STATUS], /requires HTTPS; specify --ca-file/);
+      });
+
+      await step(t, "is not trusted by ctl without the CA's certificate", async () => {
+        await assertCtlFails(
+          ["--api", `https://${node.api}`, ...QUICK_STATUS],
+          /the server certificate is not signed by a trusted CA; check --ca-file/,
+        );
+      });
+
+      await step(t, "is not trusted by ctl under a name that its certificate lacks", async () => {
+        await assertCtlFails(
+          [...trustCa, "--api", `localhost:${node.port}`, ...QUICK_STATUS],
+          /the server certificate does not match the host name/,
+        );
+      });
+
+      await step(t, "serves a renewed certificate without a restart", async () => {
+        await replaceFiles(await authority.issue("new", { names }), certificate);
+
+        await until(async () => assertEquals(await servedCommonName(node, authority), "new"), {
+          what: "new connections receive the new certificate",
+        });
+      });
+
+      await step(t, "accepts only the new token once its token file has changed", async () => {
+        await Deno.writeTextFile(node.tokenFile, SECOND_TOKEN);
+
+        await until(async () => assertEquals(await putKey(node, "after", SECOND_TOKEN), 200), {
+          what: "the new token is accepted",
+        });
+        assertEquals(await putKey(node, "never", FIRST_TOKEN), 401);
+      });
+
+      await step(t, "has kept the stream of another token open through both changes", async () => {
+        await until(() => assert(readTokenWatch.hasSeen("after")), { what: "the stream has the latest write" });
+      });
+
+      await step(t, "has ended the stream of the replaced token before the next write", async () => {
+        await until(() => assert(firstTokenWatch.hasEnded()), { what: "the stream has ended" });
+
+        assert(!firstTokenWatch.hasSeen("after"));
+      });
     });
   }));
 
-/** Writes a token file for ctl, because the node's own file belongs to the node's user. */
-async function writeCallerToken({ directory }: ApiNode): Promise<string> {
-  const path = join(directory, "caller.token");
-  await Deno.writeTextFile(path, OLD_TOKEN, { mode: 0o600 });
-  return path;
-}
-
-async function assertCtlSpeaksTls({ api }: ApiNode, ca: string, tokenFile: string): Promise<void> {
-  const trusted = await ctl(["--ca-file", ca, "--token-file", tokenFile, "--api", api, "status"]);
-  assertEquals(trusted.code, 0, trusted.err);
-  const port = api.split(":")[1];
-  const statusArgs = ["--timeout", "1", "status"];
-  const failures: [args: string[], message: RegExp][] = [
-    [["--api", api], /requires HTTPS; specify --ca-file/],
-    [["--api", `https://${api}`], /the server certificate is not signed by a trusted CA; check --ca-file/],
-    [
-      ["--ca-file", ca, "--api", `localhost:${port}`],
-      /the server certificate does not match the host name/,
-    ],
-  ];
-  for (const [args, message] of failures) {
-    const { code, err } = await ctl([...args, ...statusArgs]);
-    assertEquals(code, 1);
-    assertMatch(err, message);
-  }
-}
-
-Deno.test("with tls_verify_clients, the API requires both a client certificate and a token", () =>
+Deno.test("with tls_verify_clients, ctl", (t) =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const certificate = await authority.issue("server", { purposes: "serverAuth" });
-    const caller = await authority.issue("caller", { purposes: "clientAuth" });
-    const tokenFile = join(directory, "token");
-    await Deno.writeTextFile(tokenFile, OLD_TOKEN, { mode: 0o600 });
-    await chownToNodeUser(tokenFile);
+    const clientCertificate = await authority.issue("caller", { purposes: "clientAuth" });
 
-    await withApiNode(directory, [
-      `--api-tls-cert=${certificate.cert}`,
-      `--api-tls-key=${certificate.key}`,
-      `--api-tls-ca=${authority.ca}`,
-      "--api-tls-verify-clients=true",
-      `--api-token-file=${tokenFile}`,
-    ], async (node) => {
-      using client = Deno.createHttpClient({
-        caCerts: [await Deno.readTextFile(authority.ca)],
-        cert: await Deno.readTextFile(caller.cert),
-        key: await Deno.readTextFile(caller.key),
-      });
-      await untilReady(node, client);
+    await withApiNode({ directory, authority, certificate, clientCertificate }, async (node) => {
       const connection = ["--ca-file", authority.ca, "--api", node.api];
-      const clientCertificate = ["--cert-file", caller.cert, "--key-file", caller.key];
-      const args = [...connection, ...clientCertificate, "status"];
+      const cert = ["--cert-file", clientCertificate.cert];
+      const key = ["--key-file", clientCertificate.key];
 
-      const authorized = await ctl([...args, "--token-file", await writeCallerToken(node)]);
-      assertEquals(authorized.code, 0, authorized.err);
+      await step(t, "succeeds with a client certificate and a token", async () => {
+        await assertCtlSucceeds([...connection, ...cert, ...key, "status", "--token-file", node.ctlTokenFile]);
+      });
 
-      // A certificate does not replace the token.
-      const withoutToken = await ctl(args);
-      assertEquals(withoutToken.code, 1);
-      assertMatch(withoutToken.err, /\(unauthorized\)/);
+      await step(t, "is unauthorized with a client certificate but no token", async () => {
+        await assertCtlFails([...connection, ...cert, ...key, "status"], /\(unauthorized\)/);
+      });
 
-      const withoutCertificate = await ctl([...connection, "--timeout", "1", "status"]);
-      assertEquals(withoutCertificate.code, 1);
-      // The failure may be a TLS alert, an EOF or a reset, so only the general message is checked.
-      assertMatch(withoutCertificate.err, /Could not connect to pgraft at/);
+      await step(t, "cannot connect without a client certificate", async () => {
+        // The failure may be a TLS alert, an EOF or a reset, so only the general message is checked.
+        await assertCtlFails([...connection, ...QUICK_STATUS], /Could not connect to pgraft at/);
+      });
 
-      const withoutKey = await ctl([...connection, "--cert-file", caller.cert, "status"]);
-      assertEquals(withoutKey.code, 2);
-      assertMatch(withoutKey.err, /must be specified together/);
+      await step(t, "rejects a client certificate without its key", async () => {
+        await assertCtlFails([...connection, ...cert, "status"], /must be specified together/, EXIT_USAGE);
+      });
     });
   }));
 
-Deno.test("serve and serve --check reject a certificate for another host, and create no data directory", () =>
+Deno.test("a Raft certificate for another host", (t) =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const { cert, key } = await authority.issue("a", { names: "DNS:a" });
-    const data = join(directory, "data");
-    const args = [
-      ...["serve", "--node-id=1", `--node-data-dir=${data}`],
-      "--cluster-members=1@127.0.0.1:7400",
-      ...["--raft-listen=127.0.0.1:7400", "--postgresql-managed=false"],
-      ...[`--raft-tls-cert=${cert}`, `--raft-tls-key=${key}`],
-      `--raft-tls-ca=${authority.ca}`,
-    ];
+    const dataDirectory = join(directory, "data");
+    const tlsFlags = [`--raft-tls-cert=${cert}`, `--raft-tls-key=${key}`, `--raft-tls-ca=${authority.ca}`];
+    const serve = [...serveArgs(dataDirectory, freePort()), ...tlsFlags];
+    const wrongHost = /raft\.tls_cert: the certificate in .* is for DNS:a/;
 
-    for (const [extraArgs, code] of [[["--check"], 2], [[], 1]] as const) {
-      const result = await new Deno.Command(Deno.execPath(), {
-        args: [...RUN_PGRAFT, ...args, ...extraArgs],
-        stdin: "null",
-      })
-        .output();
-      const text = new TextDecoder().decode(result.stdout) + new TextDecoder().decode(result.stderr);
-      assertEquals(result.code, code, text);
-      assertMatch(text, /raft\.tls_cert: the certificate in .* is for DNS:a/);
-    }
+    await t.step("is rejected by serve --check", async () => {
+      const { code, stdout, stderr } = await pgraft(...serve, "--check");
 
-    const hasDataDirectory = await Deno.stat(data).then(() => true, () => false);
-    assert(!hasDataDirectory);
+      assertMatch(stdout + stderr, wrongHost);
+      assertEquals(code, EXIT_USAGE);
+    });
+
+    await t.step("is rejected by serve", async () => {
+      const { code, stdout, stderr } = await pgraft(...serve);
+
+      assertMatch(stdout + stderr, wrongHost);
+      assertEquals(code, EXIT_FAILURE);
+    });
+
+    await t.step("has kept both from creating the data directory", async () => {
+      assert(!await pathExists(dataDirectory));
+    });
   }));

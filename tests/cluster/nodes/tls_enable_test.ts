@@ -1,40 +1,49 @@
-import { assert, assertEquals } from "@std/assert";
+/**
+ * Tests a running cluster of three nodes that switches its peer ports from plaintext to TLS. The steps share the
+ * cluster and run in order.
+ *
+ * @module
+ */
+import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
-import { until, withCluster } from "../../kits/nodes/mod.ts";
+import { okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { step } from "./steps.ts";
 
-Deno.test("a cluster enables TLS between its peers when all nodes restart together", () =>
+/** Empty paths turn TLS off. */
+const NO_TLS = { cert: "", key: "", ca: "" };
+
+function writeTlsSettings(configFile: string, { cert, key, ca }: typeof NO_TLS): Promise<void> {
+  return Deno.writeTextFile(configFile, `[raft]\ntls_cert = ${cert}\ntls_key = ${key}\ntls_ca = ${ca}\n`);
+}
+
+Deno.test("a cluster that enables TLS between its peers", (t) =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const configFileOf = (id: number): string => join(directory, `node${id}.conf`);
-    const configure = async (id: number, stage: "plaintext" | "tls"): Promise<void> => {
-      const { cert, key } = stage === "plaintext" ? { cert: "", key: "" } : await authority.issue(`node${id}`);
-      const ca = stage === "plaintext" ? "" : authority.ca;
-      await Deno.writeTextFile(
-        configFileOf(id),
-        `[raft]\ntls_cert = ${cert}\ntls_key = ${key}\ntls_ca = ${ca}\n`,
-      );
-    };
+    for (const id of [1, 2, 3]) await writeTlsSettings(configFileOf(id), NO_TLS);
 
-    for (const id of [1, 2, 3]) await configure(id, "plaintext");
-    const options = { ownFlags: ({ id }: { readonly id: number }) => ({ config: configFileOf(id) }) };
-    await withCluster(options, async (cluster) => {
-      for (const node of cluster.nodes) {
-        await configure(node.id, "tls");
-        assertEquals(await node.terminate(), 0);
-      }
-      for (const node of cluster.nodes) node.restart();
+    await withCluster({ ownFlags: ({ id }) => ({ config: configFileOf(id) }) }, async (cluster) => {
+      await step(t, "commits again after all nodes have restarted together", async () => {
+        for (const node of cluster.nodes) {
+          const certificate = await authority.issue(`node${node.id}`);
+          await writeTlsSettings(configFileOf(node.id), { ...certificate, ca: authority.ca });
+          assertEquals(await node.terminate(), 0);
+        }
 
-      for (const node of cluster.nodes) {
-        await node.ready();
-        await until(async () => assertEquals((await node.client.put("key", "value")).kind, "ok"), {
-          what: "a put is committed",
-        });
-      }
+        for (const node of cluster.nodes) node.restart();
 
-      for (const { raft } of cluster.nodes) {
-        const answer = await fetch(`http://${raft}/raft/v1/challenge`).catch(() => null);
-        assert(answer === null, "a peer port still accepts plaintext");
-      }
+        for (const node of cluster.nodes) {
+          await node.ready();
+          await until(async () => okValue(await node.client.put("key", "value")), { what: "a put is committed" });
+        }
+      });
+
+      await step(t, "no longer answers plaintext on any peer port", async () => {
+        for (const { raft: peerAddress } of cluster.nodes) {
+          // This path needs no authentication.
+          await assertRejects(() => fetch(`http://${peerAddress}/raft/v1/challenge`), TypeError);
+        }
+      });
     });
   }));

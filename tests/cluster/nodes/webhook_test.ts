@@ -1,157 +1,295 @@
 /**
- * Tests webhook notifications by following docs/operate/monitoring.md on three nodes named ash, birch and cedar. The
- * steps build on each other. "hidden-key" is the secret part of the webhook's URL.
+ * Tests webhook notifications by following docs/operate/monitoring.md, from which `docBlock()` reads its scripts.
+ *
+ * The cluster "shop" has PostgreSQL on three nodes: ash (the first primary), birch and cedar. The steps share it and
+ * run in order, and each starts from the state that the previous one has left.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
 import type { WebhookMessage } from "../../../server/health/webhook/state.ts";
-import { allocatePorts } from "../../kits/base/ports.ts";
+import { freePort } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { type ManagedProcess, until } from "../../kits/nodes/mod.ts";
+import { step } from "./steps.ts";
 
-const SWITCHOVER = /after a switchover/;
+/** The part of the webhook's URL that must stay secret. */
+const URL_KEY = "hidden-key";
 
-/** A request to the test's webhook, and how the webhook responded. */
-interface Received {
+/** A request that the webhook has received. */
+interface Delivery {
   readonly headers: Headers;
   readonly body: string;
   readonly message: WebhookMessage;
-  readonly status: number | "hang";
+  /** Whether the webhook has left it without a response. */
+  readonly hung: boolean;
 }
 
-async function isSigned({ headers, body }: Received, secret: string): Promise<boolean> {
-  const bytes = Uint8Array.fromBase64(secret.slice("whsec_".length));
+/** An HTTP server that stands in for a chat service. */
+class Webhook implements AsyncDisposable {
+  readonly deliveries: Delivery[] = [];
+  isHanging = false;
+  readonly #closing = Promise.withResolvers<void>();
+  readonly #server = Deno.serve(
+    { hostname: "127.0.0.1", port: 0, onListen: () => {} },
+    (request) => this.#serve(request),
+  );
+  readonly url = `http://127.0.0.1:${this.#server.addr.port}/hooks/${URL_KEY}`;
+
+  texts(): string[] {
+    return this.deliveries.map(({ message }) => message.text);
+  }
+
+  /** Waits for a message with a matching text. By default it must have been answered. */
+  untilReceived(text: RegExp, { hung = false } = {}): Promise<Delivery> {
+    return until(() => {
+      const found = this.deliveries.find((delivery) => delivery.hung === hung && text.test(delivery.message.text));
+      assert(found, `The webhook has received:\n${this.texts().join("\n")}`);
+      return found;
+    }, { what: `${text} is sent`, timeoutMs: 120_000 });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.resolve();
+    await this.#server.shutdown();
+  }
+
+  async #serve(request: Request): Promise<Response> {
+    const headers = new Headers(request.headers);
+    const body = await request.text();
+    this.deliveries.push({ headers, body, message: JSON.parse(body), hung: this.isHanging });
+    if (!this.isHanging) return new Response(null, { status: 200 });
+    await this.#closing.promise;
+    return new Response(null, { status: 500 });
+  }
+}
+
+/** A node that is set up with `pgraft init`, as an operator would. */
+class Node {
+  /** Its pgraft processes so far. The last is the current one. */
+  readonly processes: ManagedProcess[] = [];
+  readonly #shell: InitShell;
+  readonly #machine: InitMachine;
+  readonly #name: string;
+
+  /** The directory is not named after the node, so that a path in the output cannot pass for the name. */
+  constructor(shell: InitShell, { name, directory }: { name: string; directory: string }) {
+    this.#shell = shell;
+    this.#machine = shell.machine(directory);
+    this.#name = name;
+  }
+
+  /** Runs a script with this node's configuration, asserts its success, and returns its output. */
+  run(script: string): Promise<string> {
+    return this.#shell.run(`export PGRAFT_CONFIG=${this.#machine.config}\n${script}`);
+  }
+
+  async init(flags: string): Promise<void> {
+    await this.#shell.run(`pgraft init ${flags} ${this.#machine.flags} --node-name ${this.#name}`);
+    this.start();
+    await this.untilSettled();
+  }
+
+  async join(member: Node): Promise<void> {
+    const [token] = joinTokensIn(await member.run("pgraft ctl token join"));
+    await this.init(`--join ${token}`);
+  }
+
+  async untilSettled(): Promise<void> {
+    await this.run("pgraft ctl bootstrap run --timeout 120");
+  }
+
+  start(): void {
+    this.processes.push(this.#shell.serve(this.#machine));
+  }
+
+  async kill(): Promise<void> {
+    await this.processes.at(-1)?.kill();
+  }
+
+  /** Reads the file in which the node keeps its copy of the webhook's settings. */
+  async readWebhookFile(): Promise<string> {
+    const config = await Deno.readTextFile(this.#machine.config);
+    const dataDirectory = present(/^data_dir = (.*)$/m.exec(config)?.[1], "data_dir");
+    return await Deno.readTextFile(join(dataDirectory, "webhook.json"));
+  }
+}
+
+interface Fixture {
+  readonly webhook: Webhook;
+  readonly ash: Node;
+  readonly birch: Node;
+  readonly cedar: Node;
+}
+
+/** Verifies a signature as the Standard Webhooks specification describes. */
+async function isSigned({ headers, body }: Delivery, signingSecret: string): Promise<boolean> {
+  const bytes = Uint8Array.fromBase64(signingSecret.slice("whsec_".length));
   const key = await crypto.subtle.importKey("raw", bytes, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
   const signed = new TextEncoder().encode(`${headers.get("webhook-id")}.${headers.get("webhook-timestamp")}.${body}`);
   const signature = Uint8Array.fromBase64(headers.get("webhook-signature")?.replace(/^v1,/, "") ?? "");
   return await crypto.subtle.verify("HMAC", key, signature, signed);
 }
 
-Deno.test("the webhook behaves as docs/operate/monitoring.md describes", async (t) => {
-  const received: Received[] = [];
-  let status: Received["status"] = 200;
-  const released = Promise.withResolvers<void>();
-  await using server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, async (request) => {
-    const [headers, body] = [new Headers(request.headers), await request.text()];
-    received.push({ headers, body, message: JSON.parse(body), status });
-    if (status !== "hang") return new Response(null, { status });
-    await released.promise;
-    return new Response(null, { status: 500 });
-  });
-  using _release = { [Symbol.dispose]: () => released.resolve() };
-  const url = `http://127.0.0.1:${server.addr.port}/hooks/hidden-key`;
+function assertOmits(text: string, ...secrets: string[]): void {
+  for (const secret of secrets) assert(!text.includes(secret), text);
+}
 
-  await using shell = await openInitShell();
-  const [ash, birch, cedar] = [shell.machine("one"), shell.machine("two"), shell.machine("three")];
-  const runOn = ({ config }: InitMachine, script: string, code = 0): Promise<string> =>
-    shell.run(`export PGRAFT_CONFIG=${config}\n${script}`, code);
-  const untilReceived = (pattern: RegExp, answer: Received["status"] = 200): Promise<Received> =>
-    until(() => received.find((request) => request.status === answer && pattern.test(request.message.text)) ?? null, {
-      what: `${pattern} is sent`,
-      timeoutMs: 120_000,
-    }).catch((cause) => Promise.reject(new Error(received.map(({ message }) => message.text).join("\n"), { cause })));
+/** Sets the webhook, lets cedar join, and returns the secret with which messages are signed. */
+async function runSetupSteps(t: Deno.TestContext, { webhook, ash, cedar }: Fixture): Promise<string> {
+  await step(t, "a URL with another scheme is refused without being printed", async () => {
+    const output = await ash.run(`! pgraft ctl config webhook set ftp://host/${URL_KEY}`);
 
-  const processes: ManagedProcess[] = [];
-  const running = new Map<InitMachine, ManagedProcess>();
-  const start = (machine: InitMachine): void => {
-    const process = shell.serve(machine);
-    processes.push(process);
-    running.set(machine, process);
-  };
-  const kill = async (machine: InitMachine): Promise<void> => await running.get(machine)?.[Symbol.asyncDispose]();
-  const settled = (machine: InitMachine): Promise<string> => runOn(machine, "pgraft ctl bootstrap run --timeout 120");
-  const add = async (machine: InitMachine, name: string): Promise<void> => {
-    const [token] = joinTokensIn(await runOn(ash, "pgraft ctl token join"));
-    await shell.run(`pgraft init --join ${token} ${machine.flags} --node-name ${name}`);
-    start(machine);
-    await settled(machine);
-  };
-
-  await shell.run(`pgraft init ${ash.flags} --cluster-name shop --node-name ash`);
-  start(ash);
-  await settled(ash);
-  await add(birch, "birch");
-  let secret = "";
-
-  await t.step("a URL is tested before it is saved, and is never printed", async () => {
-    const refusals = await runOn(
-      ash,
-      `! pgraft ctl config webhook set ftp://host/hidden-key
-      ! pgraft ctl config webhook set http://127.0.0.1:${allocatePorts(1)[0]}/hidden-key
-      pgraft ctl config webhook show`,
-    );
-    assertMatch(refusals, /must begin with https.*Connection refused.*Nothing was changed.*No webhook is configured/s);
-
-    const setOutput = await runOn(
-      ash,
-      docBlock("docs/operate/monitoring.md#set", { "https://chat.example.com/hooks/KEY": url }),
-    );
-    secret = /whsec_\S+/.exec(setOutput)?.[0] ?? "";
-
-    await add(cedar, "cedar");
-    const testOutput = await runOn(cedar, docBlock("docs/operate/monitoring.md#test"));
-    await untilReceived(/^\[shop\] this is a test from cedar/);
-    assert(!/hidden-key/.test(refusals + setOutput + testOutput) && !testOutput.includes(secret));
+    assertMatch(output, /must begin with https/);
+    assertOmits(output, URL_KEY);
   });
 
-  await t.step("a hanging webhook does not delay a switchover, and is reported in the status", async () => {
-    status = "hang";
-    await runOn(ash, "pgraft ctl switchover birch --yes");
-    await untilReceived(/birch is the primary after a switchover from ash/, "hang");
-    await until(async () => assertMatch(await runOn(ash, "pgraft ctl status || true"), /the webhook is failing/), {
+  await step(t, "an unreachable URL is refused without being printed", async () => {
+    const output = await ash.run(`! pgraft ctl config webhook set http://127.0.0.1:${freePort()}/${URL_KEY}`);
+
+    assertMatch(output, /Connection refused.*Nothing was changed/s);
+    assertOmits(output, URL_KEY);
+  });
+
+  await step(t, "a refused URL is not saved", async () => {
+    const output = await ash.run("pgraft ctl config webhook show");
+
+    assertMatch(output, /No webhook is configured/);
+    assertOmits(output, URL_KEY);
+  });
+
+  const signingSecret = await step(t, "setting a URL prints the signing secret, but not the URL", async () => {
+    const script = docBlock("docs/operate/monitoring.md#set", { "https://chat.example.com/hooks/KEY": webhook.url });
+
+    const output = await ash.run(script);
+
+    assertOmits(output, URL_KEY);
+    return present(/whsec_\S+/.exec(output)?.[0], "a signing secret");
+  });
+
+  await step(t, "a node that joins later can send a test message", async () => {
+    await cedar.join(ash);
+
+    const output = await cedar.run(docBlock("docs/operate/monitoring.md#test"));
+
+    await webhook.untilReceived(/^\[shop\] this is a test from cedar/);
+    assertOmits(output, URL_KEY, signingSecret);
+  });
+
+  return signingSecret;
+}
+
+/** Leaves all three nodes running, with another primary than birch. */
+async function runOutageSteps(t: Deno.TestContext, { webhook, ash, birch, cedar }: Fixture): Promise<void> {
+  const undelivered = await step(t, "a hanging webhook does not delay a switchover", async () => {
+    webhook.isHanging = true;
+
+    await ash.run("pgraft ctl switchover birch --yes");
+
+    return await webhook.untilReceived(/birch is the primary after a switchover from ash/, { hung: true });
+  });
+
+  await step(t, "the status reports the hanging webhook", async () => {
+    await until(async () => assertMatch(await ash.run("pgraft ctl status || true"), /the webhook is failing/), {
       what: "the finding is shown",
       longestPauseMs: 5000,
     });
   });
 
-  await t.step("a node that starts without a quorum sends its own notification", async () => {
-    await Promise.all([ash, birch, cedar].map(kill));
-    status = 200;
-    start(cedar);
-    await untilReceived(/problem: cedar has no Raft leader/);
+  await step(t, "a node that starts without a quorum sends its own notification", async () => {
+    await Promise.all([ash.kill(), birch.kill(), cedar.kill()]);
+    webhook.isHanging = false;
+
+    cedar.start();
+
+    await webhook.untilReceived(/problem: cedar has no Raft leader/);
   });
 
-  await t.step("an undelivered message survives a restart of all nodes, and keeps its ID", async () => {
-    start(ash);
-    const [first, retried] = [await untilReceived(SWITCHOVER, "hang"), await untilReceived(SWITCHOVER)];
-    assertEquals([retried.body, retried.headers.get("webhook-id")], [first.body, first.message.id]);
-    await untilReceived(/resolved: cedar has no Raft leader/);
+  await step(t, "the undelivered message is sent again, with the same ID, once there is a quorum", async () => {
+    ash.start();
+
+    const retried = await webhook.untilReceived(/after a switchover/);
+
+    assertEquals(retried.body, undelivered.body);
+    assertEquals(retried.headers.get("webhook-id"), undelivered.message.id);
   });
 
-  await t.step("a failover is reported, and so are the loss and the return of a node", async () => {
-    await untilReceived(/pgraft on birch is unreachable\. Check/);
-    await runOn(birch, "pgraft stop --postgres");
-    await untilReceived(/is the primary after a failover from birch/);
-    start(birch);
-    await untilReceived(/resolved: pgraft on birch is unreachable/);
+  await step(t, "the return of the quorum is reported", async () => {
+    await webhook.untilReceived(/resolved: cedar has no Raft leader/);
   });
 
-  await t.step("messages, ctl and the log use node names, even for a removed node", async () => {
-    await settled(ash);
-    const output = await runOn(
-      ash,
+  await step(t, "the node that is still down is reported", async () => {
+    await webhook.untilReceived(/pgraft on birch is unreachable\. Check/);
+  });
+
+  await step(t, "a failover is reported", async () => {
+    // The primary's PostgreSQL has outlived its killed pgraft process.
+    await birch.run("pgraft stop --postgres");
+
+    await webhook.untilReceived(/is the primary after a failover from birch/);
+  });
+
+  await step(t, "the return of the node is reported", async () => {
+    birch.start();
+
+    await webhook.untilReceived(/resolved: pgraft on birch is unreachable/);
+  });
+}
+
+/** Removes birch. */
+async function runNamingSteps(t: Deno.TestContext, { webhook, ash, cedar }: Fixture): Promise<void> {
+  const numberedNode = /nodes? \d/i;
+
+  await step(t, "ctl uses node names, even for a removed node", async () => {
+    await ash.untilSettled();
+
+    const output = await ash.run(
       "pgraft ctl node remove birch --yes; pgraft ctl failover status; pgraft ctl history --wide",
     );
+
     assertMatch(output, /birch was removed from the cluster.*cedar.*switchover +ash +birch/s);
-    for (const text of [output, ...received.map(({ message }) => message.text)]) assert(!/nodes? \d/i.test(text), text);
-    assertMatch(running.get(cedar)?.output() ?? "", /code=raft_role_changed .*leader=(ash|cedar) /);
+    assertNotMatch(output, numberedNode);
   });
 
-  await t.step(
-    "every request is signed, no secret is logged, and turning the webhook off deletes the URL",
-    async () => {
-      for (const request of received) assert(await isSigned(request, secret), request.body);
-      for (const { output } of processes) assert(!output().includes("hidden-key") && !output().includes(secret));
+  await step(t, "no message has named a node by its number", () => {
+    for (const text of webhook.texts()) assertNotMatch(text, numberedNode);
+  });
 
-      await runOn(ash, docBlock("docs/operate/monitoring.md#off"));
-      const file = async ({ config }: InitMachine): Promise<string> =>
-        join(/^data_dir = (.*)$/m.exec(await Deno.readTextFile(config))?.[1] ?? "", "webhook.json");
-      await until(async () => assert(!(await Deno.readTextFile(await file(cedar))).includes("hidden-key")), {
-        what: "the URL is forgotten",
-      });
-    },
-  );
+  await step(t, "the log names the Raft leader", () => {
+    assertMatch(cedar.processes.at(-1)?.output() ?? "", /code=raft_role_changed .*leader=(ash|cedar) /);
+  });
+}
+
+Deno.test("the webhook behaves as docs/operate/monitoring.md describes", async (t) => {
+  await using webhook = new Webhook();
+  await using shell = await openInitShell();
+  const ash = new Node(shell, { name: "ash", directory: "one" });
+  const birch = new Node(shell, { name: "birch", directory: "two" });
+  const cedar = new Node(shell, { name: "cedar", directory: "three" });
+  const fixture = { webhook, ash, birch, cedar };
+  await ash.init("--cluster-name shop");
+  await birch.join(ash);
+
+  const signingSecret = await runSetupSteps(t, fixture);
+  await runOutageSteps(t, fixture);
+  await runNamingSteps(t, fixture);
+
+  await step(t, "every request was signed", async () => {
+    for (const delivery of webhook.deliveries) assert(await isSigned(delivery, signingSecret), delivery.body);
+  });
+
+  await step(t, "no node has logged the URL or the signing secret", () => {
+    const processes = [ash, birch, cedar].flatMap((node) => node.processes);
+
+    for (const { output } of processes) assertOmits(output(), URL_KEY, signingSecret);
+  });
+
+  await step(t, "turning the webhook off deletes the URL from another node's disk", async () => {
+    await ash.run(docBlock("docs/operate/monitoring.md#off"));
+
+    await until(async () => assertOmits(await cedar.readWebhookFile(), URL_KEY), { what: "the URL is forgotten" });
+  });
 });
