@@ -1,4 +1,6 @@
-// Builds the release bundle and runs its programs. SIGUSR1 would open Deno's inspector, so each process must ignore it.
+// Builds the release bundle once, and checks two protections of its programs:
+// - SIGUSR1 would open Deno's inspector, so each process must ignore it.
+// - A client of the API that has a pinned CA must trust no other, or it could send its token to an impostor.
 
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
@@ -14,9 +16,14 @@ import { stagingFolder } from "../../../deploy/packaging/tools.ts";
 
 /** The bit of signal 10 in the masks of /proc/PID/status. */
 const SIGUSR1_MASK = 1n << 9n;
+const MAX_OOM_SCORE = "1000";
+/** Any token of the right format will do. */
 const API_TOKEN = `pgraft_${"a".repeat(43)}`;
 
-/** A new side module does not compile until it is listed here. A process also needs a step in the test below. */
+/**
+ * The bundle's scripts besides the main one. A new one fails to compile here until it is listed, as a reminder that a
+ * process needs a step for SIGUSR1.
+ */
 const _SIDE_MODULE_KINDS = {
   "worker.js": "process",
   "router.js": "thread",
@@ -30,14 +37,15 @@ function defaultCaVariables({ ca }: Authority): Record<string, string>[] {
   return [{ DENO_TLS_CA_STORE: "system", SSL_CERT_FILE: ca }, { DENO_CERT: ca }, { NODE_EXTRA_CA_CERTS: ca }];
 }
 
-/** An HTTPS server that passes on a CA's certificate, as anybody can, and rejects every other request. */
+/** An HTTPS server that hands out a CA's certificate, as anybody can, and rejects every other request. */
 interface FakeApi extends AsyncDisposable {
   readonly url: string;
   /** The `authorization` headers that it has received. */
   readonly credentials: string[];
 }
 
-async function serveFakeApi(issuer: Authority, offered: Authority): Promise<FakeApi> {
+/** Its own certificate is from `issuer`, and it claims that the cluster's CA is `offered`. */
+async function serveFakeApi({ issuer, offered }: { issuer: Authority; offered: Authority }): Promise<FakeApi> {
   const files = await issuer.issue("api");
   const [cert, key] = [await Deno.readTextFile(files.cert), await Deno.readTextFile(files.key)];
   const certificate = await Deno.readTextFile(offered.ca);
@@ -72,10 +80,11 @@ async function ignoresSigusr1({ pid }: Deno.ChildProcess): Promise<boolean> {
   return (BigInt(`0x${mask}`) & SIGUSR1_MASK) !== 0n;
 }
 
-/** Runs `inspect` on a backup worker that has reported that it is ready. */
+/** Starts worker.js, which does the work of backups, and runs `inspect` once it has reported that it is ready. */
 async function inspectWorker<T>(folder: string, inspect: (worker: Deno.ChildProcess) => Promise<T>): Promise<T> {
   const worker = startScript(join(folder, "worker.js"), []);
   const writer = worker.stdin.getWriter();
+  // The worker reads no other setting before it is ready.
   const settings = { compress: true, workers: 1 } as NodeConfig["backup"];
   sendFrame(writer, { type: "open", name: folder, settings, logLevel: "error" });
   const replies = readFrames<WorkerReply>(worker.stdout);
@@ -88,22 +97,13 @@ async function inspectWorker<T>(folder: string, inspect: (worker: Deno.ChildProc
   }
 }
 
-Deno.test("every process of the bundle ignores SIGUSR1, and trusts only the pinned CA if there is one", async (t) => {
-  await using folder = await stagingFolder();
-  const bundle = join(folder.path, "bundle");
-  await buildBundle(bundle);
-  const pgraft = join(bundle, "pgraft");
-  const PATH = `${join(Deno.execPath(), "..")}:${Deno.env.get("PATH")}`;
-  const clusterCa = await makeAuthority(folder.path, "cluster");
-  const publicCa = await makeAuthority(folder.path, "public");
-  const tokenFile = join(folder.path, "token");
-  await Deno.writeTextFile(tokenFile, API_TOKEN, { mode: 0o600 });
-
+async function testProcesses(t: Deno.TestContext, bundle: string): Promise<void> {
   for (const script of ["pgraft.js", "ctl/main.js"]) {
     await t.step(`${script} ignores SIGUSR1`, async () => {
-      using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-      const child = startScript(join(bundle, script), ["ctl", "--api", `127.0.0.1:${listener.addr.port}`, "status"]);
-      using _request = await listener.accept();
+      // This API never responds. Once the request arrives, the process has finished starting, and waits.
+      using api = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+      const child = startScript(join(bundle, script), ["ctl", "--api", `127.0.0.1:${api.addr.port}`, "status"]);
+      using _request = await api.accept();
 
       const isIgnored = await ignoresSigusr1(child).finally(() => killScript(child));
 
@@ -118,61 +118,104 @@ Deno.test("every process of the bundle ignores SIGUSR1, and trusts only the pinn
   await t.step("worker.js is the OOM killer's first choice", async () => {
     const score = await inspectWorker(bundle, ({ pid }) => Deno.readTextFile(`/proc/${pid}/oom_score_adj`));
 
-    assertEquals(score.trim(), "1000");
+    assertEquals(score.trim(), MAX_OOM_SCORE);
+  });
+}
+
+/** The files that the clients of the API need. */
+interface ClientFiles {
+  readonly folder: string;
+  readonly bundle: string;
+  readonly tokenFile: string;
+  readonly clusterCa: Authority;
+  readonly publicCa: Authority;
+}
+
+/** Returns the arguments of a command that sends API_TOKEN to the API, with or without a pinned CA. */
+type ClientArgs = (files: ClientFiles, api: FakeApi, pinned: Authority | null) => string[] | Promise<string[]>;
+
+const routerInitArgs: ClientArgs = async ({ folder }, api, pinned) => {
+  const caPin = pinned && caPinOf(await Deno.readTextFile(pinned.ca));
+  const token = formatRouterToken({ apiToken: API_TOKEN, caPin, apis: [api.url] });
+  return ["router", "init", "--dir", join(folder, "router"), "--token", token];
+};
+
+const ctlArgs: ClientArgs = ({ tokenFile }, api, pinned) => {
+  const caFlags = pinned ? ["--ca-file", pinned.ca] : [];
+  return ["ctl", "--api", api.url, "--token-file", tokenFile, ...caFlags, "status"];
+};
+
+async function testPinning(t: Deno.TestContext, files: ClientFiles, name: string, argsOf: ClientArgs): Promise<void> {
+  const { bundle, clusterCa, publicCa } = files;
+  const runClient = async (api: FakeApi, options: { pinned: Authority | null; env?: object }): Promise<void> => {
+    const PATH = `${join(Deno.execPath(), "..")}:${Deno.env.get("PATH")}`;
+    const args = await argsOf(files, api, options.pinned);
+    await tryTool([join(bundle, "pgraft"), ...args], { env: { PATH, ...options.env } });
+  };
+
+  await t.step(`${name} sends no token to a server with a public certificate if a CA is pinned`, async () => {
+    await using impostor = await serveFakeApi({ issuer: publicCa, offered: clusterCa });
+
+    for (const env of defaultCaVariables(publicCa)) await runClient(impostor, { pinned: clusterCa, env });
+
+    assertEquals(impostor.credentials, []);
   });
 
-  const routerInit = async (api: FakeApi, pinned: Authority | null): Promise<string[]> => {
-    const caPin = pinned && caPinOf(await Deno.readTextFile(pinned.ca));
-    const token = formatRouterToken({ apiToken: API_TOKEN, caPin, apis: [api.url] });
-    return [pgraft, "router", "init", "--dir", join(folder.path, "router"), "--token", token];
-  };
-  const ctl = (api: FakeApi, pinned: Authority | null): string[] => {
-    const caFlags = pinned ? ["--ca-file", pinned.ca] : [];
-    return [pgraft, "ctl", "--api", api.url, "--token-file", tokenFile, ...caFlags, "status"];
-  };
+  await t.step(`${name} accepts a certificate of the pinned CA`, async () => {
+    await using api = await serveFakeApi({ issuer: clusterCa, offered: clusterCa });
 
-  for (const [name, commandOf] of Object.entries({ "router init": routerInit, ctl })) {
-    await t.step(`${name} sends no token to a server with a public certificate if a CA is pinned`, async () => {
-      await using impostor = await serveFakeApi(publicCa, clusterCa);
+    await runClient(api, { pinned: clusterCa });
 
-      for (const variables of defaultCaVariables(publicCa)) {
-        await tryTool(await commandOf(impostor, clusterCa), { env: { PATH, ...variables } });
-      }
+    assertEquals(api.credentials[0], `Bearer ${API_TOKEN}`);
+  });
 
-      assertEquals(impostor.credentials, []);
-    });
+  await t.step(`${name} accepts a public certificate if no CA is pinned`, async () => {
+    for (const env of defaultCaVariables(publicCa)) {
+      await using api = await serveFakeApi({ issuer: publicCa, offered: publicCa });
 
-    await t.step(`${name} accepts a certificate of the pinned CA`, async () => {
-      await using api = await serveFakeApi(clusterCa, clusterCa);
+      await runClient(api, { pinned: null, env });
 
-      await tryTool(await commandOf(api, clusterCa), { env: { PATH } });
+      assertEquals(api.credentials[0], `Bearer ${API_TOKEN}`, JSON.stringify(env));
+    }
+  });
+}
 
-      assertEquals(api.credentials[0], `Bearer ${API_TOKEN}`);
-    });
+/** Runs a standalone router until it logs why it cannot use the API, and returns its log. */
+async function runRouterUntilFailure(files: ClientFiles, api: FakeApi): Promise<string> {
+  const { bundle, tokenFile, clusterCa, publicCa } = files;
+  const ports = [`--read-write=127.0.0.1:${freePort()}`, `--read-only=127.0.0.1:${freePort()}`];
+  const args = ["router", "--api", api.url, "--token-file", tokenFile, "--ca-file", clusterCa.ca, ...ports];
+  const router = startScript(join(bundle, "pgraft.js"), args, { DENO_CERT: publicCa.ca });
 
-    await t.step(`${name} accepts a public certificate if no CA is pinned`, async () => {
-      for (const variables of defaultCaVariables(publicCa)) {
-        await using api = await serveFakeApi(publicCa, publicCa);
-
-        await tryTool(await commandOf(api, null), { env: { PATH, ...variables } });
-
-        assertEquals(api.credentials[0], `Bearer ${API_TOKEN}`, JSON.stringify(variables));
-      }
-    });
+  let log = "";
+  for await (const bytes of router.stderr.values({ preventCancel: true })) {
+    log += new TextDecoder().decode(bytes);
+    if (log.includes(api.url) && log.includes("reason=")) break;
   }
+  await killScript(router);
+  return log;
+}
+
+Deno.test("in the release bundle,", async (t) => {
+  await using staging = await stagingFolder();
+  const files: ClientFiles = {
+    folder: staging.path,
+    bundle: join(staging.path, "bundle"),
+    tokenFile: join(staging.path, "token"),
+    clusterCa: await makeAuthority(staging.path, "cluster"),
+    publicCa: await makeAuthority(staging.path, "public"),
+  };
+  await buildBundle(files.bundle);
+  await Deno.writeTextFile(files.tokenFile, API_TOKEN, { mode: 0o600 });
+
+  await testProcesses(t, files.bundle);
+  await testPinning(t, files, "router init", routerInitArgs);
+  await testPinning(t, files, "ctl", ctlArgs);
 
   await t.step("the router sends no token to a server with a public certificate if a CA is pinned", async () => {
-    await using impostor = await serveFakeApi(publicCa, clusterCa);
-    const ports = [`--read-write=127.0.0.1:${freePort()}`, `--read-only=127.0.0.1:${freePort()}`];
-    const args = ["router", "--api", impostor.url, "--token-file", tokenFile, "--ca-file", clusterCa.ca, ...ports];
+    await using impostor = await serveFakeApi({ issuer: files.publicCa, offered: files.clusterCa });
 
-    const router = startScript(join(bundle, "pgraft.js"), args, { DENO_CERT: publicCa.ca });
-    let log = "";
-    for await (const bytes of router.stderr.values({ preventCancel: true })) {
-      log += new TextDecoder().decode(bytes);
-      if (log.includes(impostor.url) && log.includes("reason=")) break;
-    }
-    await killScript(router);
+    const log = await runRouterUntilFailure(files, impostor);
 
     assertEquals(impostor.credentials, []);
     assertStringIncludes(log, "UnknownIssuer");

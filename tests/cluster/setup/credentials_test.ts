@@ -1,10 +1,14 @@
 /**
- * Takes each kind of credential through expiry, revocation, node removal, replacement and restore. A member's key needs
- * a client of the peer protocol, which tests/cluster/nodes/removed_test.ts has.
+ * Takes each kind of credential through expiry, revocation, and three ways in which a node departs: its removal, its
+ * replacement, and a restore of the cluster. A node's own key is covered by tests/cluster/nodes/removed_test.ts.
+ *
+ * Every node knows the cluster secret, which signs web UI links and join tokens. When a node departs, pgraft replaces a
+ * secret that it has generated, but only warns about one that the operator has supplied. There is a test for each case.
+ * Its steps share a cluster of three nodes and run in order. A machine is a node's directory and ports.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import { X509Certificate } from "node:crypto";
 import { present } from "../../../base/mod.ts";
 import { generateTlsKey, issueNodeCertificate } from "../../../server/members/credentials/certificates.ts";
@@ -18,23 +22,39 @@ import { createTestRepository } from "../../kits/postgres/backup_kit.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
-const dropApiAddressMessage = (address: string): RegExp => new RegExp(`Remove ${address} from --api`);
-
 const HOUR_MS = 3_600_000;
 const CERTIFICATE_LIFE_MS = 3650 * 24 * HOUR_MS;
+/** A lifetime that is over before the credential can be used. */
+const INSTANT_MS = 1;
 const WAIT_MS = 120_000;
+/** The end of curl's output if the TLS handshake fails. */
+const NO_HTTP_STATUS = /000$/;
 
 /** A cluster that was created with `pgraft init`. Commands and requests go to its first node. */
 class Fixture {
   readonly first: InitMachine;
+  /** It holds the API token with which the test itself authenticates. */
   readonly tokenFile: string;
-  /** The member that leaves next. */
-  leavingId = 3;
+  /** The ID of the node that departs next. */
+  departingId = 3;
   isRestored = false;
 
-  constructor(readonly shell: InitShell) {
+  /** @param flags The flags of `pgraft init` that all nodes share. */
+  constructor(readonly shell: InitShell, readonly flags: string, readonly isSecretSupplied: boolean) {
     this.first = shell.machine("first");
     this.tokenFile = `${shell.root}/token`;
+  }
+
+  async initFirst(): Promise<void> {
+    await Deno.writeTextFile(this.tokenFile, crypto.randomUUID(), { mode: 0o600 });
+    await chownToNodeUser(this.tokenFile);
+    await this.shell.run(`pgraft init ${this.first.flags} --api-token-file ${this.tokenFile} ${this.flags}`);
+    if (this.isSecretSupplied) await Deno.writeTextFile(`${this.first.directory}/secret`, crypto.randomUUID());
+  }
+
+  async startFirst(): Promise<void> {
+    this.shell.serve(this.first);
+    await this.eventually("it is the primary", async () => assertMatch(await this.curl("/primary"), / 200$/));
   }
 
   ctl(args: string, machine = this.first): Promise<string> {
@@ -47,6 +67,7 @@ class Fixture {
     return this.shell.run(`curl -s -w ' %{http_code}' --cacert ${ca} ${options} 'https://${address}${path}' || true`);
   }
 
+  /** Sends an authenticated request, which is a POST if it has a body, and returns its successful response. */
   async call<T = Record<string, string>>(path: string, body?: object): Promise<T> {
     const data = body ? `--json '${JSON.stringify(body)}'` : "";
     const text = await this.curl(path, `--oauth2-bearer $(cat ${this.tokenFile}) ${data}`);
@@ -54,6 +75,7 @@ class Fixture {
     return JSON.parse(text.replace(/\d+$/, ""));
   }
 
+  /** A token that only lacks the permission for this request (403) counts as accepted. */
   async acceptsToken(token = ""): Promise<boolean> {
     const text = await this.curl("/v1/tokens", `--oauth2-bearer ${token}`);
     assertMatch(text, / (200|401|403)$/);
@@ -74,14 +96,15 @@ class Fixture {
   untilFaultTolerant(): Promise<void> {
     return this.eventually("three nodes serve", async () => {
       const { service, members } = await this.call<ClusterJson>("/v1/cluster");
-      assertEquals([service?.spare_nodes, members.filter(({ state }) => state === "streaming").length], [1, 2]);
+      assertEquals(service?.spare_nodes, 1);
+      assertEquals(members.filter(({ state }) => state === "streaming").length, 2);
     });
   }
 
-  async join(name: string, flags = ""): Promise<InitMachine> {
+  async join(name: string, extraFlags = ""): Promise<InitMachine> {
     const machine = this.shell.machine(name);
     const [token] = joinTokensIn(await this.ctl("token join"));
-    await this.shell.run(`pgraft init ${machine.flags} --join ${token} ${flags}`);
+    await this.shell.run(`pgraft init ${machine.flags} --join ${token} ${this.flags} ${extraFlags}`);
     this.shell.serve(machine);
     return machine;
   }
@@ -94,7 +117,7 @@ class Fixture {
       key: await Deno.readTextFile(`${directory}/ca.key`),
     };
     const node = { name: uniqueName(), hosts: ["127.0.0.1"], key: generateTlsKey() };
-    // Validity is checked to the second, inclusively.
+    // The lifetime is fixed, so the certificate is backdated. Validity is checked to the second, inclusively.
     const issuedAtMs = Date.now() + lifeMs - CERTIFICATE_LIFE_MS - 2000;
     const path = `${this.shell.root}/${node.name}.pem`;
     await Deno.writeTextFile(path, issueNodeCertificate(authority, node, issuedAtMs).toString());
@@ -105,6 +128,16 @@ class Fixture {
 
   stop({ config }: InitMachine): Promise<string> {
     return this.shell.run(`pgraft stop --postgres --config ${config}`);
+  }
+
+  /** Copies the current cluster secret to the machines, as an operator would. */
+  async distributeSecret(machines: readonly InitMachine[]): Promise<void> {
+    for (const { directory } of machines) await this.ctl(`token secret show > ${directory}/secret`);
+  }
+
+  async warnsOfExposedSecret(): Promise<boolean> {
+    const { findings } = await this.call<ClusterJson>("/v1/cluster");
+    return findings.some(({ code }) => code === "secret_exposed");
   }
 }
 
@@ -118,6 +151,8 @@ interface CredentialKind {
   readonly name: string;
   /** Whether the test can choose its lifetime. */
   readonly expires: boolean;
+  /** @default {true} */
+  readonly isRevocable?: boolean;
   /** What a removal, a replacement and a restore do to it. */
   readonly afterDeparture: "valid" | "invalid" | "valid if the secret is supplied" | "valid until a restore";
   issue(fixture: Fixture, lifeMs: number): Promise<Credential>;
@@ -128,6 +163,7 @@ function uniqueName(): string {
 }
 
 function signLink(secret: string, lifeMs: number): string {
+  // No other setting affects the link.
   const config = { api: { uiUrl: "https://localhost" } } as NodeConfig;
   return createPageLink(config, secret, { name: "link", permission: "read", expiresAtMs: Date.now() + lifeMs }).url;
 }
@@ -153,11 +189,12 @@ const CREDENTIAL_KINDS: readonly CredentialKind[] = [
     async issue(fixture, lifeMs): Promise<Credential> {
       const { token = "" } = await fixture.call("/v1/join-tokens", { expires_in_ms: lifeMs });
       const { id, key } = parseJoinToken(token);
-      // A wrong clock is reported only for a valid token, and consumes no node ID.
+      // The request has a wrong clock, so that no node joins. That is reported (409) only for a valid token.
       const message = encryptJoinMessage(key, { attempt: crypto.randomUUID(), raftAddress: "127.0.0.2:1", nowMs: 0 });
       return {
         isAccepted: async () =>
           (await fixture.curl(`/v1/join?token_id=${id}&message=${message}`, "-X POST")).endsWith("409"),
+        // This replaces the cluster secret.
         revoke: () => fixture.call("/v1/secret", {}),
       };
     },
@@ -200,6 +237,7 @@ const CREDENTIAL_KINDS: readonly CredentialKind[] = [
   {
     name: "a certificate signed with the CA's key",
     expires: true,
+    isRevocable: false,
     afterDeparture: "valid",
     async issue(fixture, lifeMs): Promise<Credential> {
       const { settings } = fixture.first;
@@ -207,7 +245,7 @@ const CREDENTIAL_KINDS: readonly CredentialKind[] = [
       const peerPort = present(/--raft-listen (\S+)/.exec(settings)?.[1], "the peer port");
       return {
         isAccepted: async () =>
-          !(await fixture.curl("/", `--cert ${path} --key ${path}.key`, peerPort)).endsWith("000"),
+          !NO_HTTP_STATUS.test(await fixture.curl("/", `--cert ${path} --key ${path}.key`, peerPort)),
       };
     },
   },
@@ -227,11 +265,12 @@ const CREDENTIAL_KINDS: readonly CredentialKind[] = [
     },
   },
   {
-    name: "a member's replication password",
+    name: "the departing node's replication password",
     expires: false,
     afterDeparture: "invalid",
     async issue(fixture): Promise<Credential> {
-      const sql = `select rolpassword from pg_authid where rolname = 'pgraft_replication_${fixture.leavingId}'`;
+      // The test does not know the password. It counts as accepted while its SCRAM verifier is unchanged.
+      const sql = `select rolpassword from pg_authid where rolname = 'pgraft_replication_${fixture.departingId}'`;
       const readVerifier = async () => /SCRAM\S+/.exec(await fixture.ctl(`sql query -c "${sql}"`))?.[0];
       const verifier = present(await readVerifier(), "a verifier");
       return {
@@ -242,161 +281,219 @@ const CREDENTIAL_KINDS: readonly CredentialKind[] = [
   },
 ];
 
-async function checkExpiryAndRevocation(fixture: Fixture, { issue, expires }: CredentialKind): Promise<void> {
-  assert(await (await issue(fixture, HOUR_MS)).isAccepted(), "valid");
+async function testLifetime(t: Deno.TestContext, fixture: Fixture, kind: CredentialKind): Promise<void> {
+  const { name, issue, expires, isRevocable = true } = kind;
 
-  if (expires) assertEquals(await (await issue(fixture, 1)).isAccepted(), false, "expired");
+  await t.step(`${name} is accepted while it is valid`, async () => {
+    const credential = await issue(fixture, HOUR_MS);
 
-  const { revoke, isAccepted } = await issue(fixture, HOUR_MS);
-  if (!revoke) return;
-  await revoke();
-  assertEquals(await isAccepted(), false, "revoked");
+    assertEquals(await credential.isAccepted(), true);
+  });
+
+  if (expires) {
+    await t.step(`${name} is rejected once it has expired`, async () => {
+      const credential = await issue(fixture, INSTANT_MS);
+
+      assertEquals(await credential.isAccepted(), false);
+    });
+  }
+
+  if (isRevocable) {
+    await t.step(`${name} is rejected once it is revoked`, async () => {
+      const credential = await issue(fixture, HOUR_MS);
+
+      await credential.revoke?.();
+
+      assertEquals(await credential.isAccepted(), false);
+    });
+  }
 }
 
-/** Copies the current cluster secret to the machines, as an operator would. */
-async function distributeSecret(fixture: Fixture, machines: readonly InitMachine[]): Promise<void> {
-  for (const { directory } of machines) await fixture.ctl(`token secret show > ${directory}/secret`);
+function survivesDeparture({ afterDeparture }: CredentialKind, fixture: Fixture): boolean {
+  return {
+    "valid": true,
+    "invalid": false,
+    "valid if the secret is supplied": fixture.isSecretSupplied,
+    "valid until a restore": !fixture.isRestored,
+  }[afterDeparture];
 }
 
-/**
- * Issues a credential of each kind, runs `depart`, and checks which are still accepted. pgraft replaces a secret that
- * it has generated, but only warns about one that the operator has supplied.
- */
-async function checkDeparture(fixture: Fixture, isSupplied: boolean, depart: () => Promise<void>): Promise<void> {
-  const isWarned = async (): Promise<boolean> =>
-    (await fixture.call<ClusterJson>("/v1/cluster")).findings.some(({ code }) => code === "secret_exposed");
+/** Issues a credential of each kind, lets a node depart, and checks in steps which are still accepted. */
+async function testDeparture(t: Deno.TestContext, fixture: Fixture, depart: () => Promise<void>): Promise<void> {
+  await t.step("beforehand, a rotated secret is not reported as exposed", async () => {
+    await fixture.ctl("token secret rotate");
 
-  await fixture.ctl("token secret rotate");
-  assertEquals(await isWarned(), false);
-  await distributeSecret(fixture, [fixture.first]);
+    assertEquals(await fixture.warnsOfExposedSecret(), false);
+  });
+  await fixture.distributeSecret([fixture.first]);
   const issued = new Map<CredentialKind, Credential>();
   for (const kind of CREDENTIAL_KINDS) issued.set(kind, await kind.issue(fixture, HOUR_MS));
 
   await depart();
   await fixture.untilFaultTolerant();
 
-  const expected = {
-    "valid": true,
-    "invalid": false,
-    "valid if the secret is supplied": isSupplied,
-    "valid until a restore": !fixture.isRestored,
-  };
-  for (const [{ name, afterDeparture }, { isAccepted }] of issued) {
-    assertEquals(await isAccepted(), expected[afterDeparture], name);
+  for (const [kind, credential] of issued) {
+    const isValid = survivesDeparture(kind, fixture);
+    await t.step(`${kind.name} is ${isValid ? "still accepted" : "rejected"}`, async () => {
+      assertEquals(await credential.isAccepted(), isValid);
+    });
   }
-  assertEquals(await isWarned(), isSupplied);
-  assertMatch(await fixture.curl("/readyz"), / 200$/);
-}
-
-for (const isSupplied of [false, true]) {
-  Deno.test(`credentials with ${isSupplied ? "the operator's" : "a generated"} secret:`, async (t) => {
-    await using target = await createTestRepository();
-    await using shell = await openInitShell();
-    const fixture = new Fixture(shell);
-    const { first, tokenFile } = fixture;
-    await Deno.writeTextFile(tokenFile, crypto.randomUUID(), { mode: 0o600 });
-    await chownToNodeUser(tokenFile);
-
-    const flags = Object.entries({ ...LONG_TIMEOUT_FLAGS, ...target.encryptedFlags }).map(([name, value]) =>
-      `--${name} ${value}`
-    ).join(" ");
-    await shell.run(`pgraft init ${first.flags} --api-token-file ${tokenFile} ${flags}`);
-    if (isSupplied) await Deno.writeTextFile(`${first.directory}/secret`, crypto.randomUUID());
-
-    const startFirst = (): Promise<void> => {
-      shell.serve(first);
-      return fixture.eventually(
-        "the first node is the primary",
-        async () => assertMatch(await fixture.curl("/primary"), / 200$/),
-      );
-    };
-    await startFirst();
-    const second = await fixture.join("second", flags);
-    let third = await fixture.join("third", flags);
-    await fixture.untilFaultTolerant();
-    const secretNotice = isSupplied ? /stays valid.*CA was not replaced/s : /no longer valid.*CA was not replaced/s;
-
-    for (const kind of isSupplied ? [] : CREDENTIAL_KINDS) {
-      await t.step(`expiry and revocation of ${kind.name}`, () => checkExpiryAndRevocation(fixture, kind));
-    }
-
-    await t.step("a node removes itself, and another joins", () =>
-      checkDeparture(fixture, isSupplied, async () => {
-        const output = await fixture.ctl("node remove 3 --yes", third);
-        assertMatch(output, secretNotice);
-        assertMatch(output, dropApiAddressMessage(third.api));
-
-        await fixture.stop(third);
-        third = await fixture.join("fourth", flags);
-        fixture.leavingId = 4;
-      }));
-
-    await t.step("health and metrics warn before a token or a router's certificate expires", async () => {
-      const { token = "" } = await fixture.call("/v1/tokens", { name: "router", permission: "route" });
-      const router = shell.machine("router");
-      await shell.run(`umask 077; echo ${token} > router.token
-        openssl req -x509 -newkey rsa:2048 -nodes -days 3 -subj /CN=router -keyout router.key -out router.crt
-        pgraft router --api https://${first.api} --token-file router.token --ca-file first/ca.crt --read-only ${router.api} \\
-          --read-write 127.0.0.1:${router.routerPort} --tls-cert router.crt --tls-key router.key > router.log 2>&1 &
-        trap "kill $!; wait" EXIT
-        until pgraft ctl --config ${first.config} health | grep 'standalone router expires'; do kill -0 $!; sleep 1; done`);
-
-      const metrics = await fixture.curl("/metrics");
-      assertMatch(metrics, /code="token_expiry"/);
-      assertMatch(metrics, /^pgraft_token_expiry_timestamp_seconds/m);
-    });
-
-    await t.step("a node is replaced", () =>
-      checkDeparture(fixture, isSupplied, async () => {
-        await fixture.stop(third);
-        await fixture.eventually("the node is reported as unreachable", async () =>
-          assertMatch(await fixture.curl("/metrics"), /code="node_unreachable"/));
-        third = await fixture.join("replacement", `${flags} --replace node4`);
-      }));
-
-    await t.step(
-      "three nodes are restored with their configuration",
-      () =>
-        checkDeparture(fixture, isSupplied, async () => {
-          if (isSupplied) await distributeSecret(fixture, [second, third]);
-          await fixture.ctl("backup create last");
-          for (const machine of [third, second, first]) {
-            await fixture.stop(machine);
-            await shell.run(`rm -r ${machine.directory}/data/*`);
-          }
-
-          assertMatch(await shell.run(`pgraft restore --config ${first.config} --to last`), secretNotice);
-          for (const { config } of [second, third]) await shell.run(`pgraft restore --config ${config} --to last`);
-          await startFirst();
-          fixture.isRestored = true;
-          if (!isSupplied) await distributeSecret(fixture, [second, third]);
-          for (const machine of [second, third]) shell.serve(machine);
-        }),
-    );
-
-    await t.step("a node starts with expired certificates, and no fault tolerance is claimed", async () => {
-      const path = await fixture.issueCertificate(1);
-      await fixture.stop(second);
-      const edits = `s,^tls_cert .*,tls_cert = ${path},; s,^tls_key .*,tls_key = ${path}.key,`;
-      for (const section of ["api", "postgresql"]) {
-        await shell.run(`sed -Ei '/^.${section}.$/,/^$/ { ${edits} }' ${second.config}`);
-      }
-      shell.serve(second);
-
-      await fixture.eventually("status names the expiry", async () => {
-        const { service } = await fixture.call<ClusterJson>("/v1/cluster");
-        assertEquals([service?.spare_nodes, service?.text], [
-          0,
-          "Writable on node1, but a certificate of node2 has expired",
-        ]);
-      });
-
-      // curl prints the status 000 if the TLS handshake fails.
-      assertMatch(await fixture.curl("/livez", "", second.api), /000$/);
-      assertMatch(
-        await fixture.curl("/metrics", "--insecure", second.api),
-        /^pgraft_certificate_expiry.*"postgresql"/m,
-      );
-    });
+  await t.step(`the secret is ${fixture.isSecretSupplied ? "" : "not "}reported as exposed`, async () => {
+    assertEquals(await fixture.warnsOfExposedSecret(), fixture.isSecretSupplied);
+  });
+  await t.step("the first node is ready", async () => {
+    assertMatch(await fixture.curl("/readyz"), / 200$/);
   });
 }
+
+/** What the command of a departure says about the secret and the CA. */
+function secretNotice({ isSecretSupplied }: Fixture): RegExp {
+  return isSecretSupplied ? /stays valid.*CA was not replaced/s : /no longer valid.*CA was not replaced/s;
+}
+
+/** Node 3 removes itself, and node 4 joins. Returns the machine of node 4. */
+async function removeNode3(t: Deno.TestContext, fixture: Fixture, node3: InitMachine): Promise<InitMachine> {
+  const output = await fixture.ctl("node remove 3 --yes", node3);
+
+  await t.step("the command says what has become of the secret", () => assertMatch(output, secretNotice(fixture)));
+  await t.step("the command says to stop using the node's API address", () => {
+    assertMatch(output, new RegExp(`Remove ${node3.api} from --api`));
+  });
+
+  await fixture.stop(node3);
+  fixture.departingId = 4;
+  return await fixture.join("fourth");
+}
+
+/** Returns the machine of the replacement. */
+async function replaceNode4(fixture: Fixture, node4: InitMachine): Promise<InitMachine> {
+  await fixture.stop(node4);
+  await fixture.eventually("the node is reported as unreachable", async () => {
+    assertMatch(await fixture.curl("/metrics"), /code="node_unreachable"/);
+  });
+  return await fixture.join("replacement", "--replace node4");
+}
+
+/** Wipes the data of all nodes, and restores it from a backup. Their configuration stays. */
+async function restoreAll(t: Deno.TestContext, fixture: Fixture, standbys: readonly InitMachine[]): Promise<void> {
+  const { shell, first, isSecretSupplied } = fixture;
+  const restore = ({ config }: InitMachine): Promise<string> =>
+    shell.run(`pgraft restore --config ${config} --to last`);
+  if (isSecretSupplied) await fixture.distributeSecret(standbys);
+  await fixture.ctl("backup create last");
+  for (const machine of [first, ...standbys].toReversed()) {
+    await fixture.stop(machine);
+    await shell.run(`rm -r ${machine.directory}/data/*`);
+  }
+
+  const output = await restore(first);
+  await t.step("the command says what has become of the secret", () => assertMatch(output, secretNotice(fixture)));
+
+  for (const machine of standbys) await restore(machine);
+  await fixture.startFirst();
+  fixture.isRestored = true;
+  // The restore has replaced a generated secret.
+  if (!isSecretSupplied) await fixture.distributeSecret(standbys);
+  for (const machine of standbys) shell.serve(machine);
+}
+
+/** Runs a standalone router, whose certificate has three days left, until `ctl health` warns about that. */
+async function runRouterUntilHealthWarns(fixture: Fixture): Promise<void> {
+  const { shell, first } = fixture;
+  const { token = "" } = await fixture.call("/v1/tokens", { name: "router", permission: "route" });
+  const router = shell.machine("router");
+
+  // $! is the router. The loop fails if it has exited, and the trap stops it at the end.
+  await shell.run(`umask 077; echo ${token} > router.token
+    openssl req -x509 -newkey rsa:2048 -nodes -days 3 -subj /CN=router -keyout router.key -out router.crt
+    pgraft router --api https://${first.api} --token-file router.token --ca-file first/ca.crt \\
+      --read-only ${router.api} --read-write 127.0.0.1:${router.routerPort} \\
+      --tls-cert router.crt --tls-key router.key > router.log 2>&1 &
+    trap "kill $!; wait" EXIT
+    until pgraft ctl --config ${first.config} health | grep 'standalone router expires'; do kill -0 $!; sleep 1; done`);
+}
+
+async function testExpiryWarnings(t: Deno.TestContext, fixture: Fixture): Promise<void> {
+  await t.step("health warns before a router's certificate expires", () => runRouterUntilHealthWarns(fixture));
+
+  // Earlier steps have left named tokens that expire within an hour.
+  await t.step("the metrics warn before a token expires", async () => {
+    const metrics = await fixture.curl("/metrics");
+
+    assertMatch(metrics, /code="token_expiry"/);
+    assertMatch(metrics, /^pgraft_token_expiry_timestamp_seconds/m);
+  });
+}
+
+/** Restarts node 2 with an expired certificate for its API and for PostgreSQL. */
+async function testExpiredNode(t: Deno.TestContext, fixture: Fixture, node2: InitMachine): Promise<void> {
+  const path = await fixture.issueCertificate(INSTANT_MS);
+  await fixture.stop(node2);
+  const setCertificate = `s,^tls_cert .*,tls_cert = ${path},; s,^tls_key .*,tls_key = ${path}.key,`;
+  for (const section of ["api", "postgresql"]) {
+    await fixture.shell.run(`sed -Ei '/^.${section}.$/,/^$/ { ${setCertificate} }' ${node2.config}`);
+  }
+  fixture.shell.serve(node2);
+
+  await t.step("does not count toward fault tolerance", async () => {
+    await fixture.eventually("status names the expiry", async () => {
+      const { service } = await fixture.call<ClusterJson>("/v1/cluster");
+      assertEquals(service?.spare_nodes, 0);
+      assertEquals(service?.text, "Writable on node1, but a certificate of node2 has expired");
+    });
+  });
+
+  await t.step("is rejected by a client that verifies it", async () => {
+    assertMatch(await fixture.curl("/livez", "", node2.api), NO_HTTP_STATUS);
+  });
+
+  await t.step("still serves the metric of the expiry", async () => {
+    const metrics = await fixture.curl("/metrics", "--insecure", node2.api);
+
+    assertMatch(metrics, /^pgraft_certificate_expiry.*"postgresql"/m);
+  });
+}
+
+async function testCredentials(
+  t: Deno.TestContext,
+  { isSecretSupplied }: { isSecretSupplied: boolean },
+): Promise<void> {
+  await using repository = await createTestRepository();
+  await using shell = await openInitShell();
+  const flags = Object.entries({ ...LONG_TIMEOUT_FLAGS, ...repository.encryptedFlags })
+    .map(([name, value]) => `--${name} ${value}`).join(" ");
+  const fixture = new Fixture(shell, flags, isSecretSupplied);
+  await fixture.initFirst();
+  await fixture.startFirst();
+  const second = await fixture.join("second");
+  // The third node is the one that departs, so its machine changes.
+  let third = await fixture.join("third");
+  await fixture.untilFaultTolerant();
+
+  // Lifetimes do not depend on where the secret comes from, so one of the two tests covers them.
+  if (!isSecretSupplied) {
+    for (const kind of CREDENTIAL_KINDS) await testLifetime(t, fixture, kind);
+  }
+
+  await t.step("when a node removes itself,", (t) =>
+    testDeparture(t, fixture, async () => {
+      third = await removeNode3(t, fixture, third);
+    }));
+
+  await testExpiryWarnings(t, fixture);
+
+  await t.step("when a node is replaced,", (t) =>
+    testDeparture(t, fixture, async () => {
+      third = await replaceNode4(fixture, third);
+    }));
+
+  await t.step("when the cluster is restored,", async (t) => {
+    await testDeparture(t, fixture, () => restoreAll(t, fixture, [second, third]));
+  });
+
+  await t.step("a node that starts with expired certificates", (t) => testExpiredNode(t, fixture, second));
+}
+
+Deno.test("credentials with a generated secret:", (t) => testCredentials(t, { isSecretSupplied: false }));
+
+Deno.test("credentials with the operator's secret:", (t) => testCredentials(t, { isSecretSupplied: true }));

@@ -1,18 +1,23 @@
 import { assertEquals } from "@std/assert";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 
-Deno.test("PostgreSQL inherits the variables that pass_environment names, and no others", async () => {
-  using cleanup = new DisposableStack();
-  for (const name of ["SAMPLE_HOME", "SAMPLE_SECRET"]) {
-    Deno.env.set(name, "value");
-    cleanup.defer(() => Deno.env.delete(name));
-  }
+/** Sets environment variables until it is disposed of. The nodes of a test cluster inherit them. */
+function setVariables(variables: Record<string, string>): Disposable {
+  for (const [name, value] of Object.entries(variables)) Deno.env.set(name, value);
+  return { [Symbol.dispose]: () => Object.keys(variables).forEach((name) => Deno.env.delete(name)) };
+}
+
+Deno.test("PostgreSQL inherits only the variables that pass_environment names", async () => {
+  using _variables = setVariables({ SAMPLE_HOME: "value", SAMPLE_SECRET: "value" });
   const flags = { "postgresql-pass-environment": "SAMPLE_HOME, SAMPLE_UNSET" };
 
   await withPgCluster({ size: 1, flags }, async (cluster) => {
     const { primary } = await cluster.settled();
-    await primary.queryLocally("create table variables (line text); copy variables from program 'env | grep SAMPLE_'");
 
-    assertEquals((await primary.queryLocally("table variables")).rows, [["SAMPLE_HOME=value"]]);
+    // The program runs in the server's environment.
+    await primary.queryLocally("create table variables (line text); copy variables from program 'env | grep SAMPLE_'");
+    const { rows } = await primary.queryLocally("table variables");
+
+    assertEquals(rows, [["SAMPLE_HOME=value"]]);
   });
 });

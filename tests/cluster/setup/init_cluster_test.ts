@@ -1,181 +1,290 @@
 // Builds a cluster with the commands of the quick start. `docBlock()` returns a code block of the documentation, with
-// the given replacements.
+// the given replacements. A machine is a directory with its own ports. `pgraft init` on the first one prints two join
+// tokens, each of which admits one more node. The steps share one cluster and run in order.
 
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
+const EXIT_FAILURE = 1;
+const WAIT_MS = 180_000;
 /** The test starts the nodes itself. */
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
 
-// Every other cluster of the suite is created by pgraft init too.
-Deno.test("pgraft init creates a cluster:", async (t) => {
-  await using shell = await openInitShell();
-  const { run, serve, machine } = shell;
-  const [nodeA, nodeB, nodeC, nodeD] = [machine("a"), machine("b"), machine("c"), machine("d")];
-  const psql = findProgram("psql");
+// A join token ends with "PIN@ADDRESS": 43 characters of a hash of the issuing node's key, and that node's address.
+const PIN_AND_ADDRESS = /.{43}@.*/;
+const LETTER_OF_PIN = /.(?=.@)/;
 
-  const ctl = (host: InitMachine, args: string): Promise<string> => run(`pgraft ctl --config ${host.config} ${args}`);
-  const eventually = (what: string, read: () => Promise<string>, pattern = /^/): Promise<void> =>
-    until(async () => assertMatch(await read(), pattern), { what, timeoutMs: 180_000, abortIf: shell.failure });
-  const query = (host: InitMachine, sql: string): Promise<string> =>
-    run(docBlock("docs/start/quick-start.md#login", {
-      "ctl status": `ctl --config ${host.config} status`,
-      "/etc/pgraft": nodeA.directory,
+/** Four machines, and the documented commands for them. Machine a becomes node 1, b node 2, and so on. */
+class Machines {
+  readonly a: InitMachine;
+  readonly b: InitMachine;
+  readonly c: InitMachine;
+  readonly d: InitMachine;
+
+  constructor(readonly shell: InitShell) {
+    this.a = shell.machine("a");
+    this.b = shell.machine("b");
+    this.c = shell.machine("c");
+    this.d = shell.machine("d");
+  }
+
+  ctl(machine: InitMachine, args: string): Promise<string> {
+    return this.shell.run(`pgraft ctl --config ${machine.config} ${args}`);
+  }
+
+  join(machine: InitMachine, tokenAndFlags: string, exitCode = 0): Promise<string> {
+    const replacements = { TOKEN: `${tokenAndFlags} ${machine.flags}`, ...NO_SERVICE };
+    return this.shell.run(docBlock("docs/start/quick-start.md#join", replacements), exitCode);
+  }
+
+  /** Runs a statement with psql, as the application's user, through a machine's router port. */
+  query(machine: InitMachine, sql: string): Promise<string> {
+    return this.shell.run(docBlock("docs/start/quick-start.md#login", {
+      "ctl status": `ctl --config ${machine.config} status`,
+      "/etc/pgraft": this.a.directory,
       "10.0.0.1": "127.0.0.1",
-      "port=7432": `port=${host.routerPort}`,
-      "psql": psql,
+      "port=7432": `port=${machine.routerPort}`,
+      "psql": findProgram("psql"),
       "select current_user": sql,
     }));
-  const joinAs = (host: InitMachine, token: string, code = 0): Promise<string> =>
-    run(docBlock("docs/start/quick-start.md#join", { TOKEN: `${token} ${host.flags}`, ...NO_SERVICE }), code);
-  const newToken = async (): Promise<string> => {
-    const script = docBlock("docs/operate/node-setup.md#token", { ctl: `ctl --config ${nodeB.config}` });
-    return joinTokensIn(await until(() => run(script), { what: "a token is created" })).join();
-  };
-  const untilStreaming = (host: InitMachine): Promise<void> =>
-    eventually("two standbys stream", () => ctl(host, "status"), / {2}streaming[^]* {2}streaming/);
+  }
 
-  const initCommand = docBlock("docs/start/quick-start.md#first", { "--address 10.0.0.1": nodeA.flags, ...NO_SERVICE });
-  const printed = await run(`umask 077\n${initCommand}`);
+  /** Has node 2 issue a join token. */
+  async newToken(): Promise<string> {
+    const script = docBlock("docs/operate/node-setup.md#token", { ctl: `ctl --config ${this.b.config}` });
+    return joinTokensIn(await until(() => this.shell.run(script), { what: "a token is created" })).join();
+  }
+
+  /** Repeats a command until it succeeds and, if there is a pattern, its output matches. */
+  eventually(what: string, read: () => Promise<string>, pattern = /^/): Promise<void> {
+    const options = { what, timeoutMs: WAIT_MS, abortIf: this.shell.failure };
+    return until(async () => assertMatch(await read(), pattern), options);
+  }
+
+  untilTwoStandbysStream(askedMachine: InitMachine): Promise<void> {
+    const status = (): Promise<string> => this.ctl(askedMachine, "status");
+    return this.eventually("two standbys stream", status, / {2}streaming[^]* {2}streaming/);
+  }
+}
+
+/** Joins machines b and c with the tokens in the output of the first `pgraft init`. */
+async function testJoining(t: Deno.TestContext, machines: Machines, printed: string): Promise<void> {
+  const { shell, a, b, c, d } = machines;
   const [tokenForB = "", tokenForC = ""] = joinTokensIn(printed);
-  const firstNode = serve(nodeA);
+
+  await t.step("a second node joins with a printed token", async () => {
+    await machines.join(b, tokenForB);
+  });
+
+  await t.step("a join fails if the token's pin does not match the first node", async () => {
+    const wrongPin = tokenForC.replace(LETTER_OF_PIN, (letter) => letter === "A" ? "B" : "A");
+
+    assertMatch(await machines.join(c, wrongPin, EXIT_FAILURE), /does not match the join token/);
+  });
+
+  await t.step("a join fails if the node's name is taken", async () => {
+    const output = await machines.join(c, `${tokenForC} --node-name node1`, EXIT_FAILURE);
+
+    assertMatch(output, /Node name node1 is already used/);
+  });
+
+  await t.step("a join fails if one of the node's ports is taken", async () => {
+    using _taken = Deno.listen({ hostname: "127.0.0.1", port: Number(c.routerPort) });
+
+    assertMatch(await machines.join(c, tokenForC, EXIT_FAILURE), /is already in use.* set --router-read-write to/);
+  });
+
+  await t.step("the failed joins have used up neither the token nor an ID", async () => {
+    assertMatch(await machines.join(c, tokenForC), /for node3 \(ID 3\) of/);
+  });
+
+  await t.step("the joined nodes become standbys", async () => {
+    shell.serve(b);
+    shell.serve(c);
+
+    await machines.untilTwoStandbysStream(a);
+  });
+
+  await t.step("a client logs in with the printed command", async () => {
+    const psql = /PGPASSWORD.*/.exec(printed)?.[0].replace("psql", findProgram("psql"));
+
+    await machines.eventually("the client logs in", () => shell.run(`${psql} -Atc 'select current_user'`), /^app$/m);
+  });
+
+  await t.step("a client writes through a standby's router", async () => {
+    const sql = "create table if not exists t as select 6 * 7 as answer";
+
+    await machines.eventually("the client writes", () => machines.query(c, sql));
+  });
+
+  await t.step("a used token is refused by another node too, before any file is written", async () => {
+    const node2 = PIN_AND_ADDRESS.exec(await machines.newToken())?.[0] ?? "";
+    const usedTokenAtNode2 = tokenForB.replace(PIN_AND_ADDRESS, node2);
+
+    const output = await machines.join(d, usedTokenAtNode2, EXIT_FAILURE);
+
+    assertMatch(output, /already used by node ?2/);
+    assertEquals(await listNames(d.directory), []);
+  });
+}
+
+async function runInitdb(dataDir: string): Promise<void> {
+  const args = ["-D", dataDir, "-A", "trust", "--no-sync"];
+  const { success } = await new Deno.Command(findProgram("initdb"), { args, cwd: "/", ...ownerOf("postgres") })
+    .output();
+  assert(success);
+}
+
+/** Replaces node 1, which has been stopped and has lost its data, with machine d. */
+async function testReplacement(t: Deno.TestContext, machines: Machines): Promise<void> {
+  const { shell, b, d } = machines;
+  const dataDir = join(d.directory, "data", "pg");
+
+  await t.step("removing a node revokes the older tokens", async () => {
+    const olderToken = await machines.newToken();
+
+    const remove = (): Promise<string> => machines.ctl(b, "node remove 1 --yes || true");
+    await machines.eventually("node 1 is removed", remove, /removed|not a member/);
+
+    assertMatch(await machines.join(d, olderToken, EXIT_FAILURE), /revoked/);
+  });
+
+  await t.step("the replacement gets a new ID", async () => {
+    assertMatch(await machines.join(d, await machines.newToken()), /\(ID 4\) of/);
+  });
+
+  await t.step("the replacement becomes a standby even if its certificate is lost", async () => {
+    await Deno.remove(join(d.directory, "data", "node.crt"));
+
+    shell.serve(d);
+
+    await machines.untilTwoStandbysStream(d);
+  });
+
+  await t.step("a client reads the earlier row through the replacement", async () => {
+    await machines.eventually("the new node serves the row", () => machines.query(d, "table t"), /^ +42$/m);
+  });
+
+  await t.step("a node does not modify a data directory of another cluster", async () => {
+    await shell.run(`pgraft stop --postgres --config ${d.config}; rm -r ${dataDir}`);
+    await runInitdb(dataDir);
+    const before = await listing(dataDir);
+
+    shell.serve(d);
+
+    const status = (): Promise<string> => machines.ctl(d, "status");
+    await machines.eventually("the status reports it", status, /data directory belongs to another cluster/);
+    assertEquals(await listing(dataDir), before);
+  });
+
+  await t.step("the node becomes a standby again once that directory is moved away", async () => {
+    await Deno.rename(dataDir, join(shell.root, "foreign"));
+
+    await machines.untilTwoStandbysStream(d);
+  });
+}
+
+Deno.test("pgraft init creates a cluster:", async (t) => {
+  await using shell = await openInitShell();
+  const machines = new Machines(shell);
+  const { a } = machines;
+  const init = docBlock("docs/start/quick-start.md#first", { "--address 10.0.0.1": a.flags, ...NO_SERVICE });
+  // A strict umask must not lock the node's user out.
+  const printed = await shell.run(`umask 077\n${init}`);
+  const firstNode = shell.serve(a);
 
   await t.step("only the node's user and root can read the secrets", async () => {
+    // Under root, the node runs as another user, and reads the files through its group.
+    const expectedMode = nodeAccount() ? 0o640 : 0o600;
+
     for (const name of ["secret", "ca.key", "node.key", "first_user.password"]) {
-      const { mode, uid } = await Deno.stat(join(nodeA.directory, name));
-      assertEquals([(mode ?? 0) & 0o777, uid], [nodeAccount() ? 0o640 : 0o600, Deno.uid()]);
+      const { mode, uid } = await Deno.stat(join(a.directory, name));
+      assertEquals((mode ?? 0) & 0o777, expectedMode, name);
+      assertEquals(uid, Deno.uid(), name);
     }
   });
 
   await t.step("a second run overwrites nothing", async () => {
-    assertMatch(await run(initCommand, 1), /pgraft.conf already exists, and pgraft init does not overwrite files/);
+    const output = await shell.run(init, EXIT_FAILURE);
+
+    assertMatch(output, /pgraft.conf already exists, and pgraft init does not overwrite files/);
   });
 
-  await t.step("two nodes join, and failed attempts do not consume their tokens", async () => {
-    await joinAs(nodeB, tokenForB);
+  await testJoining(t, machines, printed);
 
-    // Change a character in the token's pin of the CA.
-    const wrongPin = tokenForC.replace(/.(?=.@)/, (letter) => letter === "A" ? "B" : "A");
-    assertMatch(await joinAs(nodeC, wrongPin, 1), /does not match the join token/);
-    assertMatch(await joinAs(nodeC, `${tokenForC} --node-name node1`, 1), /Node name node1 is already used/);
-    {
-      using _taken = Deno.listen({ hostname: "127.0.0.1", port: Number(nodeC.routerPort) });
-      assertMatch(await joinAs(nodeC, tokenForC, 1), /is already in use.* set --router-read-write to/);
-    }
+  await t.step("pgraft stop ends the first node cleanly", async () => {
+    await shell.run(`pgraft stop --postgres --config ${a.config}`);
 
-    assertMatch(await joinAs(nodeC, tokenForC), /for node3 \(ID 3\) of/);
-    serve(nodeB);
-    serve(nodeC);
-    await untilStreaming(nodeA);
-  });
-
-  await t.step("a client logs in with the printed line, and writes through another node", async () => {
-    const line = /PGPASSWORD.*/.exec(printed)?.[0].replace("psql", psql);
-    await eventually("the client logs in", () => run(`${line} -Atc 'select current_user'`), /^app$/m);
-    await eventually("the client writes", () => query(nodeC, "create table if not exists t as select 6 * 7 as answer"));
-  });
-
-  await t.step("another member refuses a used token", async () => {
-    // A token ends with the pin and the address of the member that issued it.
-    const issuerSuffix = /.{43}@.*/;
-    const usedTokenAtB = tokenForB.replace(issuerSuffix, issuerSuffix.exec(await newToken())?.[0] ?? "");
-    assertMatch(await joinAs(nodeD, usedTokenAtB, 1), /already used by node ?2/);
-    assertEquals(await listNames(nodeD.directory), []);
+    assert((await firstNode.ended).success);
   });
 
   await t.step("the first node does not bootstrap a second cluster on an empty disk", async () => {
-    await run(`pgraft stop --postgres --config ${nodeA.config}`);
-    assert((await firstNode.ended).success);
-    await run(`rm -r ${nodeA.directory}/data/*`);
+    await shell.run(`rm -r ${a.directory}/data/*`);
 
-    assertMatch(await run(`exec pgraft serve --config ${nodeA.config}`, 1), /could bootstrap a second cluster/);
+    const output = await shell.run(`exec pgraft serve --config ${a.config}`, EXIT_FAILURE);
+
+    assertMatch(output, /could bootstrap a second cluster/);
   });
 
-  await t.step("a machine replaces the first node, whose removal revokes older tokens", async () => {
-    const older = await newToken();
-    await eventually(
-      "node 1 is removed",
-      () => ctl(nodeB, "node remove 1 --yes || true"),
-      /removed|not a member/,
-    );
-    assertMatch(await joinAs(nodeD, older, 1), /revoked/);
-
-    assertMatch(await joinAs(nodeD, await newToken()), /\(ID 4\) of/);
-    await Deno.remove(join(nodeD.directory, "data", "node.crt"));
-
-    serve(nodeD);
-    await untilStreaming(nodeD);
-    await eventually("the new node serves the row", () => query(nodeD, "table t"), /^ +42$/m);
-  });
-
-  await t.step("a node does not modify a data directory of another cluster", async () => {
-    const dataDir = join(nodeD.directory, "data", "pg");
-    await run(`pgraft stop --postgres --config ${nodeD.config}; rm -r ${dataDir}`);
-    const { success } = await new Deno.Command(findProgram("initdb"), {
-      args: ["-D", dataDir, "-A", "trust", "--no-sync"],
-      cwd: "/",
-      ...ownerOf("postgres"),
-    }).output();
-    assert(success);
-    const before = await listing(dataDir);
-
-    serve(nodeD);
-    await eventually(
-      "the status reports the foreign data directory",
-      () => ctl(nodeD, "status"),
-      /data directory belongs to another cluster/,
-    );
-    assertEquals(await listing(dataDir), before);
-
-    await Deno.rename(dataDir, join(shell.root, "foreign"));
-    await untilStreaming(nodeD);
-  });
+  await testReplacement(t, machines);
 });
 
-Deno.test("pgraft init prompts on a terminal, and repeats a prompt after an invalid answer", async () => {
+/** Runs a script in tmux, answers each prompt in turn, and waits until the script has succeeded. */
+async function answerPrompts(
+  shell: InitShell,
+  script: string,
+  dialog: readonly { prompt: RegExp; answer: string }[],
+): Promise<void> {
+  const tmux = (args: string): Promise<string> => shell.run(`tmux -f /dev/null -S tmux.sock ${args}`);
+  const untilShown = (text: RegExp): Promise<void> =>
+    until(async () => assertMatch((await tmux("capture-pane -pJ")).trim(), text), {
+      what: `it shows ${text}`,
+      timeoutMs: WAIT_MS,
+    });
+
+  await tmux(`new-session -d -x 200 -y 200 sh -c '${script} echo "ended with $?"; read line'`);
+  try {
+    for (const { prompt, answer } of dialog) {
+      await untilShown(prompt);
+      await tmux(`send-keys '${answer}' Enter`);
+    }
+    await untilShown(/ended with 0$/);
+  } finally {
+    await tmux("kill-server || true");
+  }
+}
+
+Deno.test("pgraft init on a terminal", async (t) => {
   await using shell = await openInitShell();
   const { settings, config } = shell.machine("node1");
-  const tmux = (args: string): Promise<string> => shell.run(`tmux -f /dev/null -S tmux.sock ${args}`);
   const script = docBlock("docs/operate/node-setup.md#directory", {
     "--address 127.0.0.1": settings,
     serve: "serve --check",
   });
-  await tmux(`new-session -d -x 200 -y 200 sh -c '${script} echo "ended with $?"; read line'`);
 
-  try {
-    for (
-      const [prompt, answer] of [
-        [/Join token.*:$/, ""],
-        [/Address of.*:$/, "0.0.0.0"],
-        [/Invalid value: expected an IP.*\nAddress of.*:$/, "127.0.0.1"],
-        [/Cluster name \[pgraft_cluster\]:$/, "shop"],
-        [/user \[app\]:$/, "clerk"],
-        [/database \[clerk\]:$/, ""],
-        [/Backup repository.*:$/, "s3://backups/shop"],
-        [/Networks.*\[all\]:$/, "10.0.0.0/8, 127.0.0.0/8"],
-        [/ended with 0$/, ""],
-      ] as const
-    ) {
-      await until(async () => assertMatch((await tmux("capture-pane -pJ")).trim(), prompt), {
-        what: `it shows ${prompt}`,
-        timeoutMs: 180_000,
-      });
-      await tmux(`send-keys '${answer}' Enter`);
-    }
-  } finally {
-    await tmux("kill-server || true");
-  }
+  await t.step("prompts for each setting until its answer is valid", () =>
+    answerPrompts(shell, script, [
+      { prompt: /Join token.*:$/, answer: "" },
+      { prompt: /Address of.*:$/, answer: "0.0.0.0" },
+      { prompt: /Invalid value: expected an IP.*\nAddress of.*:$/, answer: "127.0.0.1" },
+      { prompt: /Cluster name \[pgraft_cluster\]:$/, answer: "shop" },
+      { prompt: /user \[app\]:$/, answer: "clerk" },
+      { prompt: /database \[clerk\]:$/, answer: "" },
+      { prompt: /Backup repository.*:$/, answer: "s3://backups/shop" },
+      { prompt: /Networks.*\[all\]:$/, answer: "10.0.0.0/8, 127.0.0.0/8" },
+    ]));
 
-  assertMatch(
-    await Deno.readTextFile(config),
-    /^name = shop$[^]*^first_database = clerk$[^]*hostssl all all 127.0.0.0\/8 /m,
-  );
-  assertMatch(await Deno.readTextFile(config), /^repository = s3:..backups.shop$/m);
+  await t.step("writes the answers to the configuration", async () => {
+    const text = await Deno.readTextFile(config);
+
+    assertMatch(text, /^name = shop$[^]*^first_database = clerk$[^]*hostssl all all 127.0.0.0\/8 /m);
+    assertMatch(text, /^repository = s3:..backups.shop$/m);
+  });
 });

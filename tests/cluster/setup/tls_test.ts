@@ -1,63 +1,61 @@
-// `runScenarios()` injects each fault while clients write, and checks afterwards that no acknowledged row is lost.
+// The scenarios share a cluster of three nodes and run in order. `runScenarios()` makes each a step, keeps clients
+// writing during it, and checks afterwards that no acknowledged row is lost.
 
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
+import { withTempDirectory } from "../../kits/base/directory.ts";
 import { chownToNodeUser } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import { type FaultUnderLoad, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
 
-/** Creates one self-signed certificate for all members. */
-async function makeCertificate(directory: string): Promise<Record<string, string>> {
+/** Commits that only the old primary has, so that it cannot simply follow the new one. */
+const UNREPLICATED_COMMITS = 3;
+
+/** Creates one self-signed certificate for all nodes, and returns the flags that give it to PostgreSQL. */
+async function createCertificate(directory: string): Promise<Record<string, string>> {
   const [cert, key] = [join(directory, "crt"), join(directory, "key")];
   const request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=members"];
   await runTool(["openssl", ...request, "-keyout", key, "-out", cert, "-addext", "subjectAltName=IP:127.0.0.1"]);
   await Deno.chmod(key, 0o600);
+  await chownToNodeUser(directory);
   return { "postgresql-tls-cert": cert, "postgresql-tls-key": key, "postgresql-tls-ca": cert };
 }
 
-/** Asserts that both standbys stream over TLS. */
-async function assertEncrypted(cluster: PgCluster): Promise<void> {
+async function assertBothStandbysUseTls(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const { rows } = await primary.queryLocally("select ssl from pg_stat_replication join pg_stat_ssl using (pid)");
   assertEquals(rows, [["t"], ["t"]]);
 }
 
-const SCENARIOS: readonly PgTestScenario[] = [
-  [
-    "the primary's node is killed with unreplicated WAL, and rejoins",
-    async (scenario) => {
-      const { cluster, before: { primary } } = scenario;
-      await assertEncrypted(cluster);
+async function rejoinWithUnreplicatedWal(scenario: FaultUnderLoad): Promise<void> {
+  const { cluster, before: { primary: oldPrimary } } = scenario;
+  await assertBothStandbysUseTls(cluster);
 
-      await killWithUnreplicatedWal(scenario, 3);
-      const next = await untilFailedOver(scenario);
-      assert(next.primary !== primary);
+  await killWithUnreplicatedWal(scenario, UNREPLICATED_COMMITS);
+  const { primary: newPrimary } = await untilFailedOver(scenario);
+  oldPrimary.restart();
 
-      primary.restart();
-      await assertEncrypted(cluster);
-    },
-  ],
-  ["the postmaster is killed", async (scenario) => {
-    scenario.before.primary.killPostmaster();
-    await untilFailedOver(scenario);
-    await assertEncrypted(scenario.cluster);
-  }],
-];
+  assertNotEquals(newPrimary.id, oldPrimary.id);
+  await assertBothStandbysUseTls(cluster);
+}
 
-Deno.test("replication stays encrypted and loses no acknowledged row when", async (t) => {
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-tls-" });
-  try {
-    const flags = await makeCertificate(directory);
-    await chownToNodeUser(directory);
+async function killPostmaster(scenario: FaultUnderLoad): Promise<void> {
+  scenario.before.primary.killPostmaster();
+  await untilFailedOver(scenario);
 
-    await withPgCluster(
-      // Hand-written, because only PostgreSQL has TLS here, with a certificate that names no host.
-      { isHandWritten: true, flags },
-      (cluster) => runScenarios(t, cluster, SCENARIOS),
-    );
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
-});
+  await assertBothStandbysUseTls(scenario.cluster);
+}
+
+Deno.test("replication stays encrypted after", (t) =>
+  withTempDirectory(async (directory) => {
+    const flags = await createCertificate(directory);
+
+    // Set up by hand instead of by `pgraft init`, so that only PostgreSQL has TLS, with the operator's certificate.
+    await withPgCluster({ isHandWritten: true, flags }, (cluster) =>
+      runScenarios(t, cluster, [
+        ["a killed primary with unreplicated WAL rejoins", rejoinWithUnreplicatedWal],
+        ["the primary's postmaster is killed", killPostmaster],
+      ]));
+  }));

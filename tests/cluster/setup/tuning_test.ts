@@ -1,137 +1,255 @@
-// `pgraft init` and `ctl config tune` derive PostgreSQL's parameters from the hosts' memory. `docBlock()` returns a
-// command from the documentation, so the guide's examples are tested too.
+// `pgraft init` and `pgraft ctl config tune` derive PostgreSQL's parameters from the memory of the machines. A machine
+// is a directory with its own ports, and a flag tells it how much memory to assume. `docBlock()` returns a command from
+// the documentation, so the guide's examples are tested too. The steps of a test share one cluster and run in order.
 
-import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
+import { orderedSteps } from "./ordered_steps.ts";
 
+const EXIT_FAILURE = 1;
 const NOTHING_TO_CHANGE = /work_mem = 32MB was set manually.*\nThere is nothing to change/;
 
-Deno.test("parameter tuning:", async (t) => {
-  await using shell = await openInitShell();
-  const { run, serve, machine } = shell;
-  const [first, second, third] = [machine("a"), machine("b"), machine("c")];
-  const flags = (host: InitMachine, memory: string): string =>
-    host.flags.replace("512MB", memory).replace("--bridge-create-extension false", "");
-  const withConfigOf = (host: InitMachine, script: string): string => `export PGRAFT_CONFIG=${host.config}\n${script}`;
-  const ctl = (args: string, host = first): Promise<string> => run(withConfigOf(host, `pgraft ctl ${args}`));
-  const runDocExample = (name: string): Promise<string> => run(withConfigOf(first, docBlock(name)));
-  const eventually = (read: () => Promise<string>, pattern: RegExp): Promise<void> =>
-    until(async () => assertMatch(await read(), pattern), {
-      what: `${pattern}`,
-      timeoutMs: 120_000,
-      abortIf: shell.failure,
-    });
-  const query = (sql: string, host = first): Promise<string> =>
-    ctl(`sql query -m ${host === first ? 1 : 2} "${sql}"`, host);
+/** Returns a machine's flags with this much memory instead of 512 MB, and with pgraft's default for extensions. */
+function flagsWithMemory(machine: InitMachine, memory: string): string {
+  return machine.flags.replace("512MB", memory).replace("--bridge-create-extension false", "");
+}
 
-  const backups = join(shell.root, "backups");
-  await run(`mkdir -m 777 ${backups}`);
+/** Runs commands on the machines of a cluster. They go to the first unless another is named. */
+class Operator {
+  readonly first: InitMachine;
+  readonly second: InitMachine;
 
-  const printed = await run(
-    docBlock("docs/operate/configuration.md#init", { "--address 10.0.0.1": flags(first, "2GB"), "8GB": "2GB" }),
-  );
-  const [token = ""] = joinTokensIn(printed);
-  const firstNode = serve(first);
+  constructor(readonly shell: InitShell) {
+    this.first = shell.machine("a");
+    this.second = shell.machine("b");
+  }
+
+  run(script: string, machine = this.first): Promise<string> {
+    return this.shell.run(`export PGRAFT_CONFIG=${machine.config}\n${script}`);
+  }
+
+  ctl(args: string): Promise<string> {
+    return this.run(`pgraft ctl ${args}`);
+  }
+
+  query(sql: string, machine = this.first): Promise<string> {
+    const nodeId = machine === this.first ? 1 : 2;
+    return this.run(`pgraft ctl sql query -m ${nodeId} "${sql}"`, machine);
+  }
+
+  /** Returns the health report, whatever its exit code. */
+  doctor(): Promise<string> {
+    return this.ctl("health doctor || true");
+  }
+
+  untilMatch(read: () => Promise<string>, pattern: RegExp): Promise<void> {
+    const options = { what: `${pattern}`, timeoutMs: 120_000, abortIf: this.shell.failure };
+    return until(async () => assertMatch(await read(), pattern), options);
+  }
+}
+
+/** Starts the first node with 2 GB, by the guide's command, which also sets work_mem = 32MB. Returns a join token. */
+async function testInit(t: Deno.TestContext, operator: Operator): Promise<string> {
+  const { shell, first } = operator;
+  const replacements = { "--address 10.0.0.1": flagsWithMemory(first, "2GB"), "8GB": "2GB" };
+  const printed = await shell.run(docBlock("docs/operate/configuration.md#init", replacements));
+  const node = shell.serve(first);
 
   await t.step("init prints the locale that the database gets", async () => {
-    const [, locale = ""] = /will use the locale (\S+)/.exec(printed) ?? [];
+    const printedLocale = /will use the locale (\S+)/.exec(printed)?.[1];
 
-    await eventually(() => query("select datcollate from pg_database where datname = 'app'"), /C\.UTF-8/);
-
-    assertEquals(locale, "C.UTF-8");
+    await operator.untilMatch(
+      () => operator.query("select datcollate from pg_database where datname = 'app'"),
+      /C\.UTF-8/,
+    );
+    assertEquals(printedLocale, "C.UTF-8");
   });
 
-  await t.step("init explains each tuned parameter, and the first start applies it", async () => {
+  await t.step("init explains a tuned parameter", () => {
     assertMatch(printed, /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +25%/);
+  });
+
+  await t.step("init does not tune a parameter that the operator has set", () => {
     assertNotMatch(printed, / work_mem/);
-
-    await eventually(() => query("select count(*) > 0 as seen from public.pg_stat_statements"), /\bt(rue)?\b/);
-    assertMatch(await query("select current_setting('shared_buffers') || current_setting('work_mem')"), /512MB32MB/);
-    assertMatch(firstNode.output(), /code=parameter_tuned parameter=shared_buffers value=512MB reason="25%/);
-    assertNotMatch(await ctl("config show"), /restart/);
-
-    assertMatch(await runDocExample("docs/operate/configuration.md#propose"), NOTHING_TO_CHANGE);
-    assertMatch(await ctl("health doctor || true"), /backups +warning/);
   });
 
-  await t.step("a restore fails or warns if the machine has too little memory", async () => {
-    await ctl(`backup setup ${backups}`);
-    await eventually(() => ctl("backup list"), BACKUP.restorable);
-    await run(`cp ${first.directory}/data/backup_keys .`);
+  await t.step("pg_stat_statements works from the first start", async () => {
+    const hasStatements = "select count(*) > 0 as seen from public.pg_stat_statements";
 
-    const restore = `pgraft restore --repository ${backups} --to latest`;
-    assertMatch(
-      await run(`${restore} --backup-key-file ${shell.root}/backup_keys ${flags(third, "512MB")}`, 1),
-      /be killed.*--set postgresql.parameters.shared_buffers=128MB/,
-    );
-    assertMatch(
-      await run(`${restore} --dir ${third.directory} --postgresql-memory 1GB`),
-      /Warning: This host does not meet the requirements.*ctl config tune --all/,
-    );
+    await operator.untilMatch(() => operator.query(hasStatements), /\bt(rue)?\b/);
   });
 
-  await t.step("a join fails or warns if the machine has too little memory", async () => {
-    assertMatch(
-      await run(`pgraft init --join ${token} ${flags(second, "512MB")}`, 1),
-      /be killed.*shared_buffers=128MB/,
-    );
-    assertMatch(await run(`pgraft init --join ${token} ${flags(second, "1GB")}`), /Warning: .*512 MB of the 1.0 GB/);
-
-    serve(second);
-    await eventually(() => ctl("status"), / {2}streaming/);
-    assertMatch(await ctl("health doctor || true"), /node2 has too little memory/);
+  await t.step("the first start applies the parameters, without another restart", async () => {
+    assertMatch(await operator.query("show shared_buffers"), /\b512MB/);
+    assertMatch(await operator.query("show work_mem"), /\b32MB/);
+    assertNotMatch(await operator.ctl("config show"), /restart/);
   });
 
-  await t.step("ctl config tune sizes to the smallest member, and keeps what an operator has set", async () => {
-    await ctl("config set shared_preload_libraries=auto_explain");
-    await query("alter system set random_page_cost = 3");
+  await t.step("the node logs a tuned parameter with its reason", () => {
+    assertMatch(node.output(), /code=parameter_tuned parameter=shared_buffers value=512MB reason="25%/);
+  });
 
-    const proposal = await runDocExample("docs/operate/configuration.md#propose");
+  await t.step("config tune has nothing to change after init", async () => {
+    assertMatch(await operator.run(docBlock("docs/operate/configuration.md#propose")), NOTHING_TO_CHANGE);
+  });
+
+  return joinTokensIn(printed)[0] ?? "";
+}
+
+/** shared_buffers is 512 MB, which is too much for a machine with 512 MB, and a lot for one with 1 GB. */
+async function testSmallerMachines(t: Deno.TestContext, operator: Operator, joinToken: string): Promise<void> {
+  const { shell, first, second } = operator;
+  const restoreTarget = shell.machine("c");
+  const backups = join(shell.root, "backups");
+  const restore = `pgraft restore --repository ${backups} --to latest`;
+
+  await t.step("the doctor warns while there are no backups", async () => {
+    assertMatch(await operator.doctor(), /backups +warning/);
+  });
+
+  await shell.run(`mkdir -m 777 ${backups}`);
+  await operator.ctl(`backup setup ${backups}`);
+  await operator.untilMatch(() => operator.ctl("backup list"), BACKUP.restorable);
+  await shell.run(`cp ${first.directory}/data/backup_keys .`);
+
+  await t.step("a restore with 512 MB fails, and suggests a smaller shared_buffers", async () => {
+    const flags = `--backup-key-file ${shell.root}/backup_keys ${flagsWithMemory(restoreTarget, "512MB")}`;
+
+    const output = await shell.run(`${restore} ${flags}`, EXIT_FAILURE);
+
+    assertMatch(output, /be killed.*--set postgresql.parameters.shared_buffers=128MB/);
+  });
+
+  await t.step("a restore with 1 GB only warns", async () => {
+    const output = await shell.run(`${restore} --dir ${restoreTarget.directory} --postgresql-memory 1GB`);
+
+    assertMatch(output, /Warning: This host does not meet the requirements.*ctl config tune --all/);
+  });
+
+  await t.step("a join with 512 MB fails, and suggests a smaller shared_buffers", async () => {
+    const output = await shell.run(`pgraft init --join ${joinToken} ${flagsWithMemory(second, "512MB")}`, EXIT_FAILURE);
+
+    assertMatch(output, /be killed.*shared_buffers=128MB/);
+  });
+
+  await t.step("a join with 1 GB only warns", async () => {
+    const output = await shell.run(`pgraft init --join ${joinToken} ${flagsWithMemory(second, "1GB")}`);
+
+    assertMatch(output, /Warning: .*512 MB of the 1.0 GB/);
+  });
+
+  await t.step("the doctor reports the joined node's lack of memory", async () => {
+    shell.serve(second);
+    await operator.untilMatch(() => operator.ctl("status"), / {2}streaming/);
+
+    assertMatch(await operator.doctor(), /node2 has too little memory/);
+  });
+}
+
+/** Node 1 has 2 GB, and node 2 has 1 GB. Leaves PostgreSQL logging as JSON too. */
+async function testConfigTune(t: Deno.TestContext, operator: Operator): Promise<void> {
+  await operator.ctl("config set shared_preload_libraries=auto_explain");
+  await operator.query("alter system set random_page_cost = 3");
+  const proposal = await operator.run(docBlock("docs/operate/configuration.md#propose"));
+  await operator.query("alter system reset random_page_cost");
+
+  await t.step("config tune sizes shared_buffers for the smallest node", () => {
+    assertMatch(proposal, /~ shared_buffers = 256MB \(was 512MB\): 25%/);
+  });
+
+  await t.step("config tune keeps a value from ALTER SYSTEM", () => {
     assertMatch(proposal, /random_page_cost = 3 was set manually/);
-    await query("alter system reset random_page_cost");
-    assertMatch(proposal, /~ shared_buffers = 256MB \(was 512MB\): 25%[^]*work_mem = 32MB was set manually/);
+  });
+
+  await t.step("config tune lists a value from the configuration as kept, after the changes", () => {
+    assertMatch(proposal, /~ shared_buffers[^]*work_mem = 32MB was set manually/);
+  });
+
+  await t.step("config tune adds to the operator's shared_preload_libraries", () => {
     assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
-    assertMatch(await ctl("config tune --all --dry-run"), /work_mem = 4MB .*replaces a manually set value/);
-
-    await runDocExample("docs/operate/logging.md#json");
-    await runDocExample("docs/operate/configuration.md#accept");
-    await eventually(() => query("show shared_buffers", second), /256MB/);
-    assertMatch(await ctl("config tune --yes"), NOTHING_TO_CHANGE);
-    assertNotMatch(await ctl("health doctor || true"), /memory|ALTER SYSTEM/);
   });
 
-  await t.step("PostgreSQL also logs as JSON, and ctl logs still works", async () => {
-    await run(withConfigOf(first, `pgraft ctl sql query -m 1 "select 'marked'::int" || true`));
-    await eventually(() => ctl("logs 1 --postgresql"), /postgres@postgres ERROR: .*"marked"/);
-    await eventually(() => Deno.readTextFile(join(first.directory, "data/run/server.json")), /"message":".*marked/);
-
-    await runDocExample("docs/operate/logging.md#syslog");
-    await eventually(() => query("show log_destination"), /stderr,syslog/);
+  await t.step("config tune --all would replace the operator's values", async () => {
+    assertMatch(await operator.ctl("config tune --all --dry-run"), /work_mem = 4MB .*replaces a manually set value/);
   });
+
+  // The restart of the next step applies this as well.
+  await operator.run(docBlock("docs/operate/logging.md#json"));
+
+  await t.step("an accepted proposal is applied", async () => {
+    await operator.run(docBlock("docs/operate/configuration.md#accept"));
+
+    await operator.untilMatch(() => operator.query("show shared_buffers", operator.second), /256MB/);
+  });
+
+  await t.step("nothing is left to tune afterwards", async () => {
+    assertMatch(await operator.ctl("config tune --yes"), NOTHING_TO_CHANGE);
+    assertNotMatch(await operator.doctor(), /memory|ALTER SYSTEM/);
+  });
+}
+
+async function testLogDestinations(t: Deno.TestContext, operator: Operator): Promise<void> {
+  // This error puts the word "marked" into PostgreSQL's log.
+  await operator.ctl(`sql query -m 1 "select 'marked'::int" || true`);
+
+  await t.step("ctl logs still works while PostgreSQL logs as JSON", async () => {
+    await operator.untilMatch(() => operator.ctl("logs 1 --postgresql"), /postgres@postgres ERROR: .*"marked"/);
+  });
+
+  await t.step("the JSON log has the same message", async () => {
+    const jsonLog = join(operator.first.directory, "data/run/server.json");
+
+    await operator.untilMatch(() => Deno.readTextFile(jsonLog), /"message":".*marked/);
+  });
+
+  await t.step("the guide's command for syslog keeps stderr as a destination", async () => {
+    await operator.run(docBlock("docs/operate/logging.md#syslog"));
+
+    await operator.untilMatch(() => operator.query("show log_destination"), /stderr,syslog/);
+  });
+}
+
+Deno.test("PostgreSQL's parameters:", async (t) => {
+  await using shell = await openInitShell();
+  const operator = new Operator(shell);
+
+  const joinToken = await testInit(t, operator);
+  await testSmallerMachines(t, operator, joinToken);
+  await testConfigTune(t, operator);
+  await testLogDestinations(t, operator);
 });
 
-Deno.test("with the logging collector, a killed primary is replaced and returns, and each log is rotated", () =>
-  withPgCluster({
-    parameters: { log_destination: "csvlog" },
-    flags: { "postgresql-server-log-size": "64kB" },
-  }, async (cluster) => {
+const SMALL_CSV_LOG = { parameters: { log_destination: "csvlog" }, flags: { "postgresql-server-log-size": "64kB" } };
+
+Deno.test("with PostgreSQL's logging collector,", (t) =>
+  withPgCluster(SMALL_CSV_LOG, async (cluster) => {
+    const step = orderedSteps(t);
     const { primary, epoch } = await cluster.settled();
 
-    // One message exceeds the size limit of 64 kB.
-    await primary.query("do $$ begin raise log '%', repeat('x', 70000); end $$");
-    for (const name of ["server.log.1", "server.csv.1"]) {
-      await until(async () => await pathExists(join(primary.agent.directory, "run", name)) || null, { what: name });
-    }
+    await step("each log is rotated when it exceeds the limit of 64 kB", async () => {
+      await primary.query("do $$ begin raise log '%', repeat('x', 70000); end $$");
 
-    primary.killPostmaster();
-    await cluster.untilWritable(epoch);
-    await cluster.settled();
-    assertNotMatch(cluster.cluster.output(), SETTINGS.overridden);
+      for (const name of ["server.log.1", "server.csv.1"]) {
+        const path = join(primary.agent.directory, "run", name);
+        await until(async () => assert(await pathExists(path)), { what: `${name} exists` });
+      }
+    });
+
+    await step("the cluster recovers from a killed primary", async () => {
+      primary.killPostmaster();
+
+      await cluster.untilWritable(epoch);
+      await cluster.settled();
+    });
+
+    await step("pgraft has reported no setting as overridden", () => {
+      assertNotMatch(cluster.cluster.output(), SETTINGS.overridden);
+    });
   }));
