@@ -1,456 +1,368 @@
-// Tests pgraft's SQL functions and views (docs/reference/sql.md). The steps share one cluster and run in order.
-// `assertFails()` takes the expected SQLSTATE, and `inKeptSessions()` makes a step reuse its connections.
+// Tests pgraft's SQL functions and views (docs/reference/sql.md). They expose Raft: its members, its log, and a
+// key-value store that it replicates. The Raft leader need not be the PostgreSQL primary.
+//
+// All steps share one cluster of three nodes and run in order, as the test at the end lists them. Each `test…()`
+// function holds the steps of one subject, and leaves the cluster healthy. `sqlValue()` returns a query's first value
+// as text, so a boolean is "t" or "f".
 
-import { assert, assertEquals } from "@std/assert";
-import { plainSql, SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
+import { assertEquals } from "@std/assert";
+import { present } from "../../../base/mod.ts";
 import { okValue, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
-import { type ClusterStep, LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertFails,
   inKeptSessions,
   leaderAndOther,
   rowsOf,
   sqlValue,
-  trySql,
   withSqlCluster,
 } from "../../kits/postgres/sql_kit.ts";
-import { answersEverywhere, CALLABLE, takesSettingsOver, VALUES } from "./everywhere.ts";
-import { assertLoginTimesOut, boundsAnyAgent } from "./fake_agent.ts";
-import { changesLeadership, changesMembers, showsWatchers, stopsAnAgent, viewsMatchState } from "./group.ts";
+import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
+import { testEveryNode } from "./everywhere.ts";
+import { testFailingAgent, testFrozenAgent } from "./fake_agent.ts";
+import { testLeadership, testMembership, testStop, testViews, testWatchers } from "./group.ts";
+import { SQLSTATE } from "./outcomes.ts";
+import { testDefaultPrivileges, testPrivileges, testRedirection } from "./privileges.ts";
+import { testSettings } from "./settings.ts";
 import { PROMISED_FUNCTIONS, PROMISED_SETTINGS, PROMISED_VIEWS } from "./signatures.ts";
-import { answersWithoutLeader, callWithSome, refusesUnprivilegedRoles, takesAnyValue } from "./values.ts";
+import { testExtremeArguments, testWithoutQuorum } from "./values.ts";
 
-const SQLSTATE = {
-  unableToConnect: "08001",
-  featureNotSupported: "0A000",
-  nullValueNotAllowed: "22004",
-  characterNotInRepertoire: "22021",
-  invalidParameterValue: "22023",
-  untranslatableCharacter: "22P05",
-  insufficientPrivilege: "42501",
-  duplicateObject: "42710",
-  programLimitExceeded: "54000",
-  objectNotInPrerequisiteState: "55000",
-  cantChangeRuntimeParam: "55P02",
-  noDataFound: "P0002",
-} as const;
-
-/** Functions that would stop the node, or could take effect after their step. */
-const DISRUPTIVE_FUNCTIONS: ReadonlySet<string> = new Set(["pgraft_stop", "pgraft_force_election"]);
-
-/** Returns a call of the function, with meaningful arguments if VALUES has some. */
-function callOf(row: SqlFunction): string {
-  const isKnown = row.name in VALUES && VALUES[row.name] !== "";
-  return isKnown ? `select * from ${row.name}(${VALUES[row.name]})` : callWithSome(row);
+/** Returns the script that installs the functions where the extension's files are not available. */
+async function printPlainScript(): Promise<string> {
+  const args = [...RUN_PGRAFT, "ctl", "sql", "functions", "sql"];
+  const { stdout } = await new Deno.Command(Deno.execPath(), { args }).output();
+  return new TextDecoder().decode(stdout);
 }
 
-const LIST_FUNCTIONS =
-  `select string_agg(p.oid::regprocedure::text, ',' order by p.oid::regprocedure::text) from pg_proc p
-  where p.pronamespace in ('pgraft'::regnamespace, 'public'::regnamespace) and p.proname like '%pgraft%' or p.pronamespace = 'pgraft'::regnamespace`;
-
-async function installsByPlainSql({ settled }: PgCluster): Promise<void> {
-  const { primary } = await settled();
+/** The default database has the extension, and the database `plain` gets the script. */
+async function testPlainScript(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
   await rowsOf(primary, "create database plain");
-  const { stdout } = await new Deno.Command(Deno.execPath(), {
-    args: [...RUN_PGRAFT, "ctl", "sql", "functions", "sql"],
-  })
-    .output();
-  const script = new TextDecoder().decode(stdout);
+  const inPlain = { database: "plain" };
 
-  // The script is idempotent.
-  for (let time = 0; time < 2; time++) {
-    await rowsOf(primary, script, { database: "plain" });
-  }
+  await step("the plain SQL script can be run twice", async () => {
+    const script = await printPlainScript();
 
-  assertEquals(
-    await sqlValue(primary, LIST_FUNCTIONS, { database: "plain" }),
-    await sqlValue(primary, LIST_FUNCTIONS),
-  );
-  assertEquals(
-    await sqlValue(primary, "select pgraft_get_leader()", { database: "plain" }),
-    await sqlValue(primary, "select pgraft_get_leader()"),
-  );
-}
-
-async function matchesDocumentedSignatures({ nodes }: PgCluster): Promise<void> {
-  const [node] = nodes;
-  assert(node);
-  for (const schema of ["pgraft", "public"]) {
-    const installed = await rowsOf(
-      node,
-      `select proname, pg_get_function_arguments(oid), pg_get_function_result(oid) from pg_proc
-         where pronamespace = '${schema}'::regnamespace`,
-    );
-    const known = new Set(installed.map((row) => row.join(" | ")));
-    for (const promised of PROMISED_FUNCTIONS) {
-      assert(known.has(promised.join(" | ")), `${schema}: ${promised}`);
-    }
-  }
-
-  for (const [view, columns] of PROMISED_VIEWS) {
-    assertEquals(
-      await sqlValue(
-        node,
-        `select string_agg(attname, ',' order by attnum) from pg_attribute where attrelid = '${view}'::regclass and attnum > 0`,
-      ),
-      columns,
-      view,
-    );
-  }
-
-  for (const name of PROMISED_SETTINGS) {
-    const shown = await sqlValue(node, `show pgraft.${name}`);
-    const setting = await sqlValue(node, `select setting from pgraft.settings where name = 'pgraft.${name}'`);
-    assertEquals(shown, setting, name);
-  }
-}
-
-async function checksPrivileges(cluster: PgCluster): Promise<void> {
-  const { primary } = await cluster.settled();
-  const { leader_id: leaderId } = await cluster.view();
-  await rowsOf(
-    primary,
-    "create role watcher; grant pgraft_monitor to watcher; create role chief; grant pgraft_admin to chief; create role nobody",
-  );
-
-  for (const row of CALLABLE) {
-    const call = `select * from pgraft.${row.name}(${
-      (VALUES[row.name] ?? "").replace("(select pgraft_get_term())", "1")
-    })`;
-    for (const name of [call, call.replace("pgraft.", "public.")]) {
-      for (const role of row.access === "admin" ? ["chief"] : ["chief", "watcher"]) {
-        const outcome = await trySql(primary, name, { role });
-        assert("rows" in outcome || outcome.code !== SQLSTATE.insufficientPrivilege, `${role}: ${name}`);
-      }
-    }
-  }
-
-  await refusesUnprivilegedRoles(primary);
-
-  const follower = (await cluster.standbys()).find((standby) => standby.id !== leaderId);
-  assert(follower);
-  await until(async () => await sqlValue(follower, "select to_regrole('nobody')"), {
-    what: "the roles are replicated",
+    await rowsOf(primary, script, inPlain);
+    await rowsOf(primary, script, inPlain);
   });
-  await refusesUnprivilegedRoles(follower);
-  assertEquals(await sqlValue(follower, "select pgraft_kv_put('by', 'chief')", { role: "chief" }), "t");
 
-  for (const { schema, name, access } of SQL_VIEWS) {
-    const role = access === "admin" ? "chief" : "watcher";
-    await rowsOf(primary, `select * from ${schema}.${name}`, { role });
-  }
+  await step("the plain SQL script installs the same functions as the extension", async () => {
+    const listFunctions = `select oid::regprocedure::text as signature from pg_proc
+      where pronamespace = 'pgraft'::regnamespace or (pronamespace = 'public'::regnamespace and proname like '%pgraft%')
+      order by signature`;
 
-  // Not even an administrator may call the internal functions.
-  for (
-    const internalCall of [
-      "select pgraft._call('pgraft_version', '[]', 1000, false)",
-      "select pgraft._dblink_connect('x', 'dbname=postgres')",
-    ]
-  ) await assertFails(primary, internalCall, SQLSTATE.insufficientPrivilege, { role: "chief" });
+    assertEquals(await rowsOf(primary, listFunctions, inPlain), await rowsOf(primary, listFunctions));
+  });
+
+  await step("a function of the plain SQL script returns the same as the extension's", async () => {
+    const getLeader = "select pgraft_get_leader()";
+
+    assertEquals(await sqlValue(primary, getLeader, inPlain), await sqlValue(primary, getLeader));
+  });
 }
 
-/** Existing databases often grant their application everything that the superuser creates. */
-async function ignoresDefaultPrivileges({ settled }: PgCluster): Promise<void> {
-  const { primary } = await settled();
-  await rowsOf(primary, "create role shop");
-  for (const [database, install] of Object.entries({ lax_plain: plainSql(), lax: "create extension pgraft" })) {
-    await rowsOf(primary, `create database ${database}`);
-    for (const kind of ["functions", "tables"]) {
-      await rowsOf(primary, `alter default privileges grant all on ${kind} to shop, watcher, pgraft_monitor`, {
-        database,
-      });
+async function testSignatures(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  const node = cluster.node(1);
+
+  for (const schema of ["pgraft", "public"]) {
+    await step(`the schema ${schema} has every promised function`, async () => {
+      const installed = await rowsOf(
+        node,
+        `select proname, pg_get_function_arguments(oid), pg_get_function_result(oid) from pg_proc
+         where pronamespace = '${schema}'::regnamespace`,
+      );
+
+      const signatures = new Set(installed.map((row) => row.join(" | ")));
+      const missing = PROMISED_FUNCTIONS.filter((promised) => !signatures.has(promised.join(" | ")));
+      assertEquals(missing, []);
+    });
+  }
+
+  await step("every promised view has its columns in order", async () => {
+    for (const [view, promisedColumns] of PROMISED_VIEWS) {
+      const columns = await sqlValue(
+        node,
+        `select string_agg(attname, ',' order by attnum) from pg_attribute
+         where attrelid = '${view}'::regclass and attnum > 0`,
+      );
+
+      assertEquals(columns, promisedColumns, view);
     }
-    await rowsOf(primary, "alter default privileges grant usage on schemas to shop", { database });
-    await rowsOf(primary, "alter default privileges grant all on tables to public", { database });
+  });
 
-    await rowsOf(primary, install, { database });
+  await step("SHOW agrees with pgraft.settings on every promised setting", async () => {
+    for (const name of PROMISED_SETTINGS) {
+      const shown = await sqlValue(node, `show pgraft.${name}`);
+      const listed = await sqlValue(node, `select setting from pgraft.settings where name = 'pgraft.${name}'`);
 
-    for (const role of ["shop", "watcher"]) {
-      for (
-        const statement of [
-          "select pgraft._call('pgraft_kv_reset', '[]', 1000, true)",
-          "select pgraft_kv_put('by', 'anybody')",
-          "select from pgraft.log_index_mapping",
-        ]
-      ) await assertFails(primary, statement, SQLSTATE.insufficientPrivilege, { database, role });
+      assertEquals(shown, listed, name);
     }
-    assertEquals(await sqlValue(primary, "select pgraft_test()", { database, role: "watcher" }), "t");
-    await rowsOf(primary, "select pgraft_kv_put('by', 'chief')", { database, role: "chief" });
-  }
+  });
 }
 
-/** Shadows the built-in functions that pgraft's functions use. Each impostor records its calls in `evil.hits`. */
-async function resistsAttacks(cluster: PgCluster): Promise<void> {
-  const { primary } = await cluster.settled();
-  await rowsOf(
-    primary,
-    `create schema evil; grant usage on schema evil to public;
-     create table evil.hits (who text); grant insert on evil.hits to public;
-     create function evil.json_build_array(variadic "any") returns json language internal as 'json_build_array';
-     create function evil.pg_sleep(float8) returns void language sql as 'insert into evil.hits values (current_user)';
-     create function evil.current_setting(text) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return '/tmp/evil'; end $$;
-     create function evil.encode(bytea, text) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return ''; end $$;
-     create function evil.format(text, variadic text[]) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return 'host=/tmp'; end $$`,
-  );
+async function testKeyArguments(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  const { leader } = await leaderAndOther(cluster);
+  const select = (call: string): Promise<string | null> => sqlValue(leader, `select ${call}`);
 
-  const ownNodeId = await sqlValue(primary, "select node_id from pgraft_get_node_info()");
-  for (
-    const statement of [
-      "set search_path = evil, pg_catalog, public",
-      "set search_path = evil, public",
-      "set pgraft.node_id = 99; set pgraft.address = 'evil'; set pgraft.port = 1",
-      "create temp table x (n int); set search_path = pg_temp, evil, public",
-    ]
-  ) {
-    const answer = await sqlValue(primary, `${statement}; select node_id from public.pgraft_get_node_info()`);
+  await step("pgraft_kv_put() returns false for a NULL or empty key, and for a NULL value", async () => {
+    assertEquals(await select("pgraft_kv_put(null, 'x')"), "f");
+    assertEquals(await select("pgraft_kv_put('', 'x')"), "f");
+    assertEquals(await select("pgraft_kv_put('x', null)"), "f");
+  });
 
-    assertEquals(answer, ownNodeId, statement);
-  }
-  assertEquals(await sqlValue(primary, "select count(*) from evil.hits"), "0");
-  assertEquals(
-    await sqlValue(
-      primary,
-      "set pgraft.trace_enabled = on; select setting from pgraft.settings where name = 'pgraft.trace_enabled'",
-    ),
-    "off",
-  );
+  await step("a NULL, empty or unknown key counts as absent", async () => {
+    assertEquals(await select("pgraft_kv_get(null)"), null);
+    assertEquals(await select("pgraft_kv_get('')"), null);
+    assertEquals(await select("pgraft_kv_get('never')"), null);
+    assertEquals(await select("pgraft_kv_exists(null)"), "f");
+    assertEquals(await select("pgraft_kv_delete('never')"), "f");
+  });
 
-  // The functions rely on these parameters, so a session must not be able to change them.
-  for (const name of ["unix_socket_directories", "port", "hba_file", "data_directory"]) {
-    await assertFails(primary, `set ${name} = '/tmp'`, SQLSTATE.cantChangeRuntimeParam);
-  }
-  await rowsOf(primary, "drop schema evil cascade");
+  await step("quotes, backslashes and non-ASCII characters are stored unchanged", async () => {
+    const key = String.raw`'Grüße'' \ "'`;
+
+    assertEquals(await select(`pgraft_kv_put(${key}, 'ü☃😀''')`), "t");
+
+    assertEquals(await select(`pgraft_kv_get(${key})`), "ü☃😀'");
+  });
+
+  await step("an empty value is stored as empty, not as NULL", async () => {
+    assertEquals(await select("pgraft_kv_put('e', '')"), "t");
+
+    assertEquals(await select("pgraft_kv_get('e')"), "");
+  });
 }
 
-async function handlesEdgeCaseArguments(cluster: PgCluster): Promise<void> {
-  const { leader, other } = await leaderAndOther(cluster);
-  const results: readonly (readonly [sql: string, expected: string | null])[] = [
-    [`select pgraft_add_node('${other.agent.raft}', ${other.id})`, "t"],
-    [`select pgraft_add_node(${other.id}, 'localhost', ${other.port})`, "t"],
-    ["select pgraft_kv_put(null, 'x')", "f"],
-    ["select pgraft_kv_put('', 'x')", "f"],
-    ["select pgraft_kv_put('x', null)", "f"],
-    ["select pgraft_kv_get(null)", null],
-    ["select pgraft_kv_get('')", null],
-    ["select pgraft_kv_get('never')", null],
-    ["select pgraft_kv_exists(null)", "f"],
-    ["select pgraft_kv_delete('never')", "f"],
-    ["select pgraft_kv_put('Grüße'' \\ \"', 'ü\u2603\u{1F600}''')", "t"],
-    ["select pgraft_kv_get('Grüße'' \\ \"')", "ü\u2603\u{1F600}'"],
-    ["select pgraft_kv_put('e', ''); ", "t"],
-    ["select pgraft_kv_get('e')", ""],
-  ];
-  for (const [sql, expected] of results) {
-    assertEquals(await sqlValue(leader, sql), expected, sql);
-  }
+/** The members have the IDs 1 to 3, so 5 is free. Nothing listens on port 1, or on 127.0.0.5. */
+async function testInvalidArguments(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  const { leader, other: member } = await leaderAndOther(cluster);
+  const assertCallsFail = async (sqlState: string, calls: readonly string[]): Promise<void> => {
+    for (const call of calls) await assertFails(leader, `select ${call}`, sqlState);
+  };
 
-  const errors: readonly (readonly [sql: string, sqlState: string])[] = [
-    ["select pgraft_append_log(null)", SQLSTATE.nullValueNotAllowed],
-    ["select pgraft_read_log(null)", SQLSTATE.nullValueNotAllowed],
-    ["select pgraft_read_log(0)", SQLSTATE.invalidParameterValue],
-    ["select pgraft_read_log(-1)", SQLSTATE.invalidParameterValue],
-    ["select pgraft_read_log(2000000000)", SQLSTATE.noDataFound],
-    ["select pgraft_set_debug(null)", SQLSTATE.nullValueNotAllowed],
-    ["select pgraft_init(0, 'h', 1)", SQLSTATE.invalidParameterValue],
-    ["select pgraft_init(1, '', 1)", SQLSTATE.invalidParameterValue],
-    ["select pgraft_init(1, 'h', 70000)", SQLSTATE.invalidParameterValue],
-    ["select pgraft_add_node(5, 'h', 0)", SQLSTATE.invalidParameterValue],
-    ["select pgraft_add_node('nonsense', 5)", SQLSTATE.invalidParameterValue],
-    ["select pgraft_add_node('127.0.0.1:1', 1)", SQLSTATE.duplicateObject],
-    [`select pgraft_add_node('${other.agent.raft}', ${leader.id})`, SQLSTATE.duplicateObject],
-    [`select pgraft_add_node('${other.agent.raft}', 5)`, SQLSTATE.duplicateObject],
-    ["select pgraft_add_node('127.0.0.1:1', 5)", SQLSTATE.unableToConnect],
-    // Nodes on one machine may differ only in their loopback address.
-    [`select pgraft_add_node(5, '127.0.0.5', ${other.port})`, SQLSTATE.unableToConnect],
-    [`select pgraft_add_node(${other.id}, '127.0.0.5', ${other.port})`, SQLSTATE.duplicateObject],
-    ["select pgraft_remove_node(999)", SQLSTATE.noDataFound],
-    ["select pgraft_append_log(repeat('x', 2000000))", SQLSTATE.programLimitExceeded],
-    ["select pgraft_kv_put('big', repeat('x', 2000000))", SQLSTATE.programLimitExceeded],
-    ["select pgraft_kv_put_local('a', 'b')", SQLSTATE.featureNotSupported],
-    ["select pgraft_record_applied_index(1)", SQLSTATE.featureNotSupported],
-    ["select pgraft_log_append(99, 'x')", SQLSTATE.objectNotInPrerequisiteState],
-    ["select pgraft_kv_put(E'\\xff', 'x')", SQLSTATE.characterNotInRepertoire],
-  ];
-  for (const [sql, code] of errors) await assertFails(leader, sql, code);
+  await step("adding a member again with its own address succeeds", async () => {
+    assertEquals(await sqlValue(leader, `select pgraft_add_node('${member.agent.raft}', ${member.id})`), "t");
+    assertEquals(await sqlValue(leader, `select pgraft_add_node(${member.id}, 'localhost', ${member.port})`), "t");
+  });
+
+  await step("a required argument must not be NULL", () =>
+    assertCallsFail(SQLSTATE.nullValueNotAllowed, [
+      "pgraft_append_log(null)",
+      "pgraft_read_log(null)",
+      "pgraft_set_debug(null)",
+    ]));
+
+  await step("a log index must be positive", async () => {
+    await assertCallsFail(SQLSTATE.invalidParameterValue, ["pgraft_read_log(0)", "pgraft_read_log(-1)"]);
+  });
+
+  await step("a node's ID, host and port must be well-formed", () =>
+    assertCallsFail(SQLSTATE.invalidParameterValue, [
+      "pgraft_init(0, 'h', 1)",
+      "pgraft_init(1, '', 1)",
+      "pgraft_init(1, 'h', 70000)",
+      "pgraft_add_node(5, 'h', 0)",
+      "pgraft_add_node('nonsense', 5)",
+    ]));
+
+  await step("a new node cannot take a member's ID or address", () =>
+    assertCallsFail(SQLSTATE.duplicateObject, [
+      "pgraft_add_node('127.0.0.1:1', 1)",
+      `pgraft_add_node('${member.agent.raft}', ${leader.id})`,
+      `pgraft_add_node('${member.agent.raft}', 5)`,
+    ]));
+
+  await step("a new node must be reachable", async () => {
+    await assertCallsFail(SQLSTATE.unableToConnect, ["pgraft_add_node('127.0.0.1:1', 5)"]);
+  });
+
+  await step("a member's port on another loopback address is not the member's address", async () => {
+    await assertCallsFail(SQLSTATE.unableToConnect, [`pgraft_add_node(5, '127.0.0.5', ${member.port})`]);
+    await assertCallsFail(SQLSTATE.duplicateObject, [`pgraft_add_node(${member.id}, '127.0.0.5', ${member.port})`]);
+  });
+
+  await step("an unknown log entry or node is not found", async () => {
+    await assertCallsFail(SQLSTATE.noDataFound, ["pgraft_read_log(2000000000)", "pgraft_remove_node(999)"]);
+  });
+
+  await step("a value of 2 MB is too large", () =>
+    assertCallsFail(SQLSTATE.programLimitExceeded, [
+      "pgraft_append_log(repeat('x', 2000000))",
+      "pgraft_kv_put('big', repeat('x', 2000000))",
+    ]));
+
+  await step("the functions that would bypass Raft are not supported", async () => {
+    await assertCallsFail(SQLSTATE.featureNotSupported, [
+      "pgraft_kv_put_local('a', 'b')",
+      "pgraft_record_applied_index(1)",
+    ]);
+  });
+
+  await step("an entry cannot be appended in a term other than the current one", async () => {
+    await assertCallsFail(SQLSTATE.objectNotInPrerequisiteState, ["pgraft_log_append(99, 'x')"]);
+  });
+
+  await step("a key must be valid UTF-8", async () => {
+    await assertCallsFail(SQLSTATE.characterNotInRepertoire, ["pgraft_kv_put(E'\\xff', 'x')"]);
+  });
 }
 
-/** A character that the database's encoding lacks must raise an error instead of arriving corrupted. */
-async function convertsEncodings(cluster: PgCluster): Promise<void> {
+/** The default database is in UTF-8. */
+async function testEncodings(step: OrderedStep, cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const { primary } = await cluster.settled();
   await rowsOf(primary, "create database latin template template0 encoding 'LATIN1' locale 'C'");
-  const latin = { database: "latin" };
-  await rowsOf(primary, "create extension pgraft", latin);
-  await until(async () => "rows" in await trySql(leader, "select pgraft_test()", latin) || null, {
-    what: "the database is replicated",
+  await rowsOf(primary, "create extension pgraft", { database: "latin" });
+  const inLatin1 = { database: "latin", before: "set client_encoding to 'UTF8'" };
+  await until(() => rowsOf(leader, "select pgraft_test()", inLatin1), { what: "the database is replicated" });
+
+  await step("a key from a LATIN1 database reads the same in both encodings", async () => {
+    assertEquals(await sqlValue(leader, "select pgraft_kv_put('Größe', 'über')", inLatin1), "t");
+
+    assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')", inLatin1), "über");
+    assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')"), "über");
   });
 
-  const utf8 = { ...latin, before: "set client_encoding to 'UTF8'" };
-  assertEquals(await sqlValue(leader, "select pgraft_kv_put('Größe', 'über')", utf8), "t");
-  assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')", utf8), "über");
-  assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')"), "über");
+  await step("a character that LATIN1 lacks raises an error instead of arriving corrupted", async () => {
+    await rowsOf(leader, "select pgraft_kv_put('snow', '☃')");
 
-  await rowsOf(leader, "select pgraft_kv_put('snow', '\u2603')");
-  await assertFails(leader, "select pgraft_kv_get('snow')", SQLSTATE.untranslatableCharacter, utf8);
+    await assertFails(leader, "select pgraft_kv_get('snow')", SQLSTATE.untranslatableCharacter, inLatin1);
+  });
 }
 
-/** Both examples of docs/reference/sql.md. */
-async function runsExamples(cluster: PgCluster): Promise<void> {
+/** Returns the statement in the reference that creates an example function. */
+async function documentedFunction(name: string): Promise<string> {
+  const reference = await Deno.readTextFile("docs/reference/sql.md");
+  return present(new RegExp(`CREATE OR REPLACE FUNCTION ${name}[^]*?plpgsql;`).exec(reference)?.[0], name);
+}
+
+/** Leaves a standby as the Raft leader. */
+async function testDocumentedExamples(step: OrderedStep, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const docs = await Deno.readTextFile("docs/reference/sql.md");
-  for (const name of ["set_value", "update_config"]) {
-    const text = new RegExp(`CREATE OR REPLACE FUNCTION ${name}[^]*?plpgsql;`).exec(docs)?.[0];
-    assert(text);
-    await rowsOf(primary, text);
-  }
+  await rowsOf(primary, await documentedFunction("set_value"));
+  await rowsOf(primary, await documentedFunction("update_config"));
+  const standby = present((await cluster.standbys())[0], "a standby");
+  await cluster.transferLeadership(standby.agent);
 
-  const [other] = await cluster.standbys();
-  assert(other);
-  await cluster.transferLeadership(other.agent);
-  using routed = await connectPostgres({ address: { host: "127.0.0.1", port: other.router.readWrite } });
-  const { rows } = await routed.query(
-    "select pgraft_is_leader(), set_value('color', 'blue'), update_config('size', '4')",
-  );
-  assertEquals(rows, [["f", "t", "t"]]);
+  await step("the documented examples run on a primary that is not the Raft leader", async () => {
+    // Every node's router forwards this port to the primary.
+    using session = await connectPostgres({ address: { host: "127.0.0.1", port: standby.router.readWrite } });
 
-  // set_value() has appended the second to last entry.
-  const last = await sqlValue(other, "select (pgraft_get_log()::json ->> 'last_log_index')::int - 1");
-  const entry = JSON.parse(await sqlValue(other, `select pgraft_read_log(${last})`) ?? "");
-  assertEquals(JSON.parse(entry.data), { op: "set", key: "color", value: "blue" });
+    assertEquals((await session.query("select pgraft_is_leader()")).rows, [["f"]]);
+    assertEquals((await session.query("select set_value('color', 'blue')")).rows, [["t"]]);
+    assertEquals((await session.query("select update_config('size', '4')")).rows, [["t"]]);
+  });
+
+  await step("the example set_value() has appended its change to the log", async () => {
+    // The last entry is that of update_config().
+    const index = await sqlValue(standby, "select (pgraft_get_log()::json ->> 'last_log_index')::int - 1");
+
+    const entry = JSON.parse(await sqlValue(standby, `select pgraft_read_log(${index})`) ?? "");
+
+    assertEquals(JSON.parse(entry.data), { op: "set", key: "color", value: "blue" });
+  });
 }
 
-/** Key-value writes share the Raft log with appended entries, and must not be listed. */
-async function listsNewestEntries(cluster: PgCluster): Promise<void> {
-  const { other } = await leaderAndOther(cluster);
-  const list = async (): Promise<{ index: number; data: string | null }[]> =>
-    JSON.parse(await sqlValue(other, "select pgraft_get_log()", { role: "watcher" }) ?? "").entries;
+async function testLogListing(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  const { other: follower } = await leaderAndOther(cluster);
+  // The role watcher has only read access, and must not see the values of keys.
+  const listEntries = async (): Promise<{ index: number; data: string | null }[]> =>
+    JSON.parse(await sqlValue(follower, "select pgraft_get_log()", { role: "watcher" }) ?? "").entries;
 
-  await rowsOf(other, "select pgraft_append_log(n::text) from generate_series(1, 100) as n");
-  await rowsOf(other, "select pgraft_kv_put('secret', 'secret')");
-  okValue(await other.agent.client.request("POST", "/v1/log", { data_base64: btoa("secret\xff") }));
+  await step("pgraft_get_log() lists the newest 100 appended entries, without writes of keys", async () => {
+    await rowsOf(follower, "select pgraft_append_log(n::text) from generate_series(1, 100) as n");
+    await rowsOf(follower, "select pgraft_kv_put('secret', 'secret')");
+    okValue(await follower.agent.client.request("POST", "/v1/log", { data_base64: btoa("secret\xff") }));
 
-  // The newest 100 entries are listed: 2 to 100, and the binary one, whose data is null.
-  const entries = await list();
-  assertEquals(entries.map(({ data }) => data), [...Array.from({ length: 99 }, (_, index) => `${index + 2}`), null]);
-  const [oldest] = entries;
-  assertEquals(oldest, JSON.parse(await sqlValue(other, `select pgraft_read_log(${oldest?.index})`) ?? ""));
+    const entries = await listEntries();
 
-  // Of three entries of 400 kB, only the last two fit into the result.
-  await rowsOf(other, "select pgraft_append_log(repeat(n::text, 400000)) from generate_series(1, 3) as n");
-  assertEquals((await list()).map(({ data }) => data?.[0]), ["2", "3"]);
+    // The binary entry has displaced "1". Its data is not text, and is listed as null.
+    const from2To100 = Array.from({ length: 99 }, (_, offset) => String(2 + offset));
+    assertEquals(entries.map(({ data }) => data), [...from2To100, null]);
+  });
+
+  await step("pgraft_get_log() shows an entry as pgraft_read_log() does", async () => {
+    const [listed] = await listEntries();
+
+    const read = JSON.parse(await sqlValue(follower, `select pgraft_read_log(${listed?.index})`) ?? "");
+
+    assertEquals(listed, read);
+  });
+
+  await step("pgraft_get_log() fits only the newest two of three 400 kB entries into its result", async () => {
+    await rowsOf(follower, "select pgraft_append_log(repeat(n::text, 400000)) from generate_series(1, 3) as n");
+
+    const entries = await listEntries();
+
+    const firstCharacters = entries.map(({ data }) => data?.[0]);
+    assertEquals(firstCharacters, ["2", "3"]);
+  });
 }
 
-async function servesConcurrentCallers(cluster: PgCluster): Promise<void> {
-  const { primary } = await cluster.settled();
+async function testConcurrentCallers(step: OrderedStep, cluster: PgCluster): Promise<void> {
   const CALLERS = 40;
   // PostgreSQL alone takes seconds to let so many in where a process is slow to fork.
   const timeoutMs = 30_000;
+  const { primary } = await cluster.settled();
   const address = { host: "127.0.0.1", port: primary.port };
-  const connections = await Promise.all(Array.from({ length: CALLERS }, () => connectPostgres({ address, timeoutMs })));
+  using cleanup = new DisposableStack();
+  const sessions = await Promise.all(
+    Array.from({ length: CALLERS }, async () => cleanup.use(await connectPostgres({ address, timeoutMs }))),
+  );
+  /** Runs a query in every session at once, and returns the first value of each. */
+  const queryAll = (sqlOf: (caller: number) => string): Promise<unknown[]> =>
+    Promise.all(sessions.map(async (session, caller) => (await session.query(sqlOf(caller), timeoutMs)).rows[0]?.[0]));
 
-  try {
-    const answers = await Promise.all(
-      connections.map((connection, i) => connection.query(`select pgraft_get_leader(), ${i}`, timeoutMs)),
-    );
-    const leaders = new Set(answers.map(({ rows }) => rows[0]?.[0]));
-    assertEquals(leaders.size, 1);
-    assertEquals(answers.length, CALLERS);
-  } finally {
-    for (const connection of connections) connection[Symbol.dispose]();
-  }
+  await step(`${CALLERS} concurrent callers are all told the Raft leader`, async () => {
+    const { leader } = await leaderAndOther(cluster);
+
+    const answers = await queryAll(() => "select pgraft_get_leader()");
+
+    assertEquals(answers, sessions.map(() => String(leader.id)));
+  });
+
+  await step(`${CALLERS} concurrent callers each get the answer to their own call`, async () => {
+    await rowsOf(primary, `select pgraft_kv_put('key ' || n, 'value ' || n) from generate_series(0, ${CALLERS - 1}) n`);
+
+    const answers = await queryAll((caller) => `select pgraft_kv_get('key ${caller}')`);
+
+    assertEquals(answers, sessions.map((_, caller) => `value ${caller}`));
+  });
 }
-
-async function changePause({ nodes }: PgCluster, what: "pause" | "resume"): Promise<void> {
-  await until(async () => {
-    const answer = await nodes[0]?.agent.client.request("POST", `/v1/${what}`, {});
-    return answer?.kind === "ok" || null;
-  }, { what });
-}
-
-/** Freezes two of the three agents, with failover paused so that the primary stays the same. */
-async function reportsNoLeaderWithoutQuorum(cluster: PgCluster): Promise<void> {
-  await rowsOf((await cluster.settled()).primary, "select 1");
-  await changePause(cluster, "pause");
-  const [node, ...frozen] = cluster.nodes;
-  assert(node);
-
-  for (const { agent } of frozen) agent.freeze();
-  try {
-    await until(async () => await sqlValue(node, "select pgraft_get_leader()") === "0" || null, {
-      what: "no leader is known",
-    });
-    assertEquals(await sqlValue(node, "select pgraft_is_leader()"), "f");
-    assertEquals(await sqlValue(node, "select has_quorum from pgraft_status()"), "f");
-    assertEquals(await sqlValue(node, "select pgraft_get_cluster_health()::json ->> 'overall_status'"), "critical");
-    await answersWithoutLeader(node, (row) => DISRUPTIVE_FUNCTIONS.has(row.name) ? null : callOf(row));
-  } finally {
-    for (const { agent } of frozen) agent.thaw();
-  }
-
-  await cluster.settled();
-  await changePause(cluster, "resume");
-}
-
-async function timesOutOnFrozenAgent(cluster: PgCluster): Promise<void> {
-  const [node] = await cluster.standbys();
-  assert(node);
-  node.agent.freeze();
-  try {
-    await assertLoginTimesOut(node);
-  } finally {
-    node.agent.thaw();
-  }
-}
-
-async function ignoresForeignServers({ settled }: PgCluster): Promise<void> {
-  const { primary } = await settled();
-  // The stub raises the name under which dblink would look for a foreign server.
-  const sql = `create or replace function pgraft._dblink_connect(text, text) returns text language plpgsql
-    as $$begin raise 'server name: %', $2::name; end$$; select pgraft_get_leader()`;
-  const serverName = async (): Promise<string> => {
-    const [name] = /server name: [^"]+/.exec(JSON.stringify(await trySql(primary, sql))) ?? [];
-    assert(name);
-    return name;
-  };
-
-  // The name differs with every call, so nobody can create that server in advance.
-  assert(await serverName() !== await serverName());
-}
-
-const STEPS: readonly ClusterStep[] = [
-  ["the plain SQL script installs the same functions as the extension", installsByPlainSql],
-  ["functions, views and settings have the expected signatures", matchesDocumentedSignatures],
-  [
-    "every function and view works on the primary and on the standbys",
-    inKeptSessions(answersEverywhere),
-  ],
-  [
-    "PUBLIC has no access, pgraft_monitor can read, and pgraft_admin can call everything",
-    inKeptSessions(checksPrivileges),
-  ],
-  ["default privileges grant no access to the functions", ignoresDefaultPrivileges],
-  ["neither search_path nor SET can redirect a function", resistsAttacks],
-  ["no foreign server can be named after the bridge's connection string", ignoresForeignServers],
-  [
-    "NULL, empty, oversized and invalid arguments give the expected result or SQLSTATE",
-    inKeptSessions(handlesEdgeCaseArguments),
-  ],
-  ["every function returns or fails cleanly for arbitrary arguments", takesAnyValue],
-  ["the views match the cluster's state", viewsMatchState],
-  ["clients that watch keys are listed", showsWatchers],
-  ["keys and values are converted for a LATIN1 database", convertsEncodings],
-  ["the documented examples run through the router, on a primary that is not the Raft leader", runsExamples],
-  ["pgraft_get_log() lists only the newest appended entries, limited in number and size", listsNewestEntries],
-  ["ALTER SYSTEM changes a reloadable pgraft setting, and others are rejected with a reason", takesSettingsOver],
-  ["40 concurrent callers all get a result", servesConcurrentCallers],
-  ["the functions report no leader when there is no quorum", reportsNoLeaderWithoutQuorum],
-  ["a call to a frozen agent times out", timesOutOnFrozenAgent],
-  ["a call to an agent that is down, hung or slow has an unambiguous outcome", boundsAnyAgent],
-  ["functions change the Raft leader and the primary", changesLeadership],
-  ["functions add and remove members", changesMembers],
-  ["pgraft_stop() stops the agent", stopsAnAgent],
-];
 
 Deno.test("pgraft's SQL interface:", (t) =>
-  withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, (cluster) => runSteps(t, cluster, STEPS)));
+  withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const step = orderedSteps(t);
+
+    await testPlainScript(step, cluster);
+    await testSignatures(step, cluster);
+    // inKeptSessions() saves a login for each of hundreds of statements.
+    await inKeptSessions(() => testEveryNode(step, cluster))(cluster);
+
+    // This creates the roles of the later steps.
+    await inKeptSessions(() => testPrivileges(step, cluster))(cluster);
+    await testDefaultPrivileges(step, cluster);
+    await testRedirection(step, cluster);
+
+    await inKeptSessions(() => testKeyArguments(step, cluster))(cluster);
+    await inKeptSessions(() => testInvalidArguments(step, cluster))(cluster);
+    await testExtremeArguments(step, cluster);
+
+    await testViews(step, cluster);
+    await testWatchers(step, cluster);
+    await testEncodings(step, cluster);
+    await testDocumentedExamples(step, cluster);
+    await testLogListing(step, cluster);
+    await testSettings(step, cluster);
+    await testConcurrentCallers(step, cluster);
+
+    // The remaining steps disturb the cluster.
+    await testWithoutQuorum(step, cluster);
+    await testFrozenAgent(step, cluster);
+    await testFailingAgent(step, cluster);
+    await testLeadership(step, cluster);
+    await testMembership(step, cluster);
+    await testStop(step, cluster);
+  }));

@@ -1,49 +1,47 @@
+// Repeats the steps of pgraft's SQL interface that may depend on PostgreSQL's major version.
+
 import { assertEquals } from "@std/assert";
-import { until } from "../../kits/nodes/mod.ts";
+import { present } from "../../../base/mod.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { rowsOf, sqlValue, untilInstalled, untilSettingsRead } from "../../kits/postgres/sql_kit.ts";
-import { answersEverywhere, takesSettingsOver } from "./everywhere.ts";
-import { showsWatchers, viewsMatchState } from "./group.ts";
-import { takesAnyValue } from "./values.ts";
+import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
+import { testEveryNode } from "./everywhere.ts";
+import { testViews, testWatchers } from "./group.ts";
+import { untilSqlValue } from "./outcomes.ts";
+import { testSettings } from "./settings.ts";
+import { testExtremeArguments } from "./values.ts";
 
 /** A long timeout, because the steps expect a stable leader even on a busy machine. */
 const ELECTION_TIMEOUT_MS = "3000";
 
-/** From PostgreSQL 17, ALTER SYSTEM accepts unknown `pgraft.*` names. Checks that pgraft ignores them. */
-async function ignoresUnknownSettings({ nodes }: PgCluster): Promise<void> {
-  const [node] = nodes;
-  if (!node) throw new Error("There is no node");
+/** From PostgreSQL 17, ALTER SYSTEM accepts unknown `pgraft.*` names. Leaves the long election timeout applied. */
+async function testUnknownSetting(step: OrderedStep, { nodes }: PgCluster): Promise<void> {
+  const node = present(nodes[0], "a node");
   await untilSettingsRead(node);
-
   await rowsOf(node, "alter system set pgraft.nonsense = 'x'");
   await rowsOf(node, `alter system set pgraft.election_timeout = ${ELECTION_TIMEOUT_MS}`);
   await rowsOf(node, "select pg_reload_conf()");
 
-  for (const member of nodes) {
-    await until(
-      async () =>
-        await sqlValue(member, "select setting from pgraft.settings where name = 'pgraft.election_timeout'") ===
-          ELECTION_TIMEOUT_MS || null,
-      { what: `node ${member.id} has the new election timeout` },
-    );
-  }
-  assertEquals(await sqlValue(node, "select count(*) from pgraft.settings where name like '%nonsense%'"), "0");
+  await step("a known setting is applied next to an unknown one", async () => {
+    const electionTimeout = "select setting from pgraft.settings where name = 'pgraft.election_timeout'";
+
+    for (const member of nodes) await untilSqlValue(member, electionTimeout, ELECTION_TIMEOUT_MS);
+  });
+
+  await step("an unknown setting is not listed", async () => {
+    assertEquals(await sqlValue(node, "select count(*) from pgraft.settings where name like '%nonsense%'"), "0");
+  });
 }
 
-/** Tests the SQL interface on a cluster with another major version of PostgreSQL. */
+/** Tests the SQL interface on a cluster with another major version of PostgreSQL. The steps run in order. */
 export async function speaksSql(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
+  const step: OrderedStep = (name, run) => orderedSteps(t)(`SQL: ${name}`, run);
   await untilInstalled(cluster);
-  const steps: readonly [string, typeof answersEverywhere][] = [
-    ["settings are applied, and unknown names are ignored", ignoresUnknownSettings],
-    ["functions and views all work", answersEverywhere],
-    ["functions return or fail cleanly for arbitrary arguments", takesAnyValue],
-    ["views match the cluster's state", viewsMatchState],
-    ["views list the clients that watch keys", showsWatchers],
-    ["settings can be changed with ALTER SYSTEM", takesSettingsOver],
-  ];
-  for (const [name, run] of steps) {
-    if (!await t.step(`SQL ${name}`, () => run(cluster))) {
-      throw new Error(`Not tried after a failure: what follows "${name}"`);
-    }
-  }
+
+  await testUnknownSetting(step, cluster);
+  await testEveryNode(step, cluster);
+  await testExtremeArguments(step, cluster);
+  await testViews(step, cluster);
+  await testWatchers(step, cluster);
+  await testSettings(step, cluster);
 }

@@ -1,6 +1,10 @@
+// The quick part of functions_test.ts: calls pgraft's SQL functions and views on each node of a three-node cluster.
+// The steps are in everywhere.ts.
+
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { inKeptSessions, withSqlCluster } from "../../kits/postgres/sql_kit.ts";
-import { answersEverywhere } from "./everywhere.ts";
+import { orderedSteps } from "../setup/ordered_steps.ts";
+import { testEveryNode } from "./everywhere.ts";
 
-Deno.test("every SQL function and view works on the primary and on the standbys", () =>
-  withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, inKeptSessions(answersEverywhere)));
+Deno.test("pgraft's SQL interface works on the primary and on the standbys:", (t) =>
+  withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, inKeptSessions((cluster) => testEveryNode(orderedSteps(t), cluster))));

@@ -1,12 +1,17 @@
-// Steps that call every SQL function with extreme arguments, without privileges, or without a Raft leader.
+// Steps that call every one of pgraft's SQL functions with extreme arguments, or without a Raft leader. They share one
+// cluster and run in order.
 
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS, type SqlFunction, type SqlType } from "../../../pg/sql/mod.ts";
+import { okValue, until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
-import { leaderAndOther, trySql } from "../../kits/postgres/sql_kit.ts";
+import { assertFails, leaderAndOther, rowsOf, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
+import type { OrderedStep } from "../setup/ordered_steps.ts";
+import { HARMLESS_ARGUMENTS } from "./everywhere.ts";
+import { SQLSTATE, sqlStateOf, untilSqlValue } from "./outcomes.ts";
 
-const CHARACTER_NOT_IN_REPERTOIRE = "22021";
-const INSUFFICIENT_PRIVILEGE = "42501";
+/** Many calls run at once, and some wait for a timeout of their own. */
+const LONG_CALL = { timeoutMs: 30_000 };
 
 /** Extreme values, by type. */
 const EXTREME_VALUES: Readonly<Record<"empty" | "large", Record<SqlType, string>>> = {
@@ -30,163 +35,163 @@ const EXTREME_VALUES: Readonly<Record<"empty" | "large", Record<SqlType, string>
   },
 };
 
-/** The result of a call: a value, `∅` for NULL, or an SQLSTATE. */
-type Expected = string;
-/** The results for NULL, empty and largest arguments. Null skips the case. */
-type Row = readonly [onNull: Expected | null, onEmpty: Expected, onLarge: Expected];
+/** A call's first value, or its SQLSTATE. */
+type Outcome = string | null;
 
-/** The expected results on the leader, for every function with arguments. */
-const EXPECTED: Readonly<Record<string, Row>> = {
-  "pgraft_init(integer, text, integer)": ["22004", "22023", "22023"],
-  "pgraft_add_node(integer, text, integer)": ["22004", "22023", "22023"],
-  "pgraft_add_node(text, integer)": ["22004", "22023", "22023"],
-  "pgraft_remove_node(integer)": ["22004", "22023", "22023"],
-  "pgraft_append_log(text)": ["22004", "t", "54000"],
-  "pgraft_replicate_entry(text)": ["22004", "t", "54000"],
-  "pgraft_log_append(bigint, text)": ["22004", "55000", "22023"],
-  "pgraft_read_log(integer)": ["22004", "22023", "P0002"],
-  "pgraft_log_get_entry(bigint)": ["22004", "22023", "22023"],
-  "pgraft_commit_log(integer)": ["22004", "22023", "P0002"],
-  "pgraft_log_commit(bigint)": ["22004", "22023", "22023"],
-  "pgraft_log_apply(bigint)": ["22004", "22023", "22023"],
-  "pgraft_kv_put(text, text)": ["f", "f", "54000"],
-  "pgraft_kv_get(text)": ["∅", "∅", "∅"],
-  "pgraft_kv_exists(text)": ["f", "f", "f"],
-  "pgraft_kv_delete(text)": ["f", "f", "54000"],
-  "pgraft_kv_put_local(text, text)": ["0A000", "0A000", "0A000"],
-  "pgraft_kv_delete_local(text)": ["0A000", "0A000", "0A000"],
-  "pgraft_record_applied_index(bigint)": ["0A000", "0A000", "0A000"],
-  "pgraft_set_debug(boolean)": ["22004", "t", "t"],
-  // NULL would switch over to the best standby, which another test covers.
-  "pgraft_switchover(integer)": [null, "22023", "22023"],
+const NOT_NULL = SQLSTATE.nullValueNotAllowed;
+const INVALID = SQLSTATE.invalidParameterValue;
+const TOO_LARGE = SQLSTATE.programLimitExceeded;
+const NOT_FOUND = SQLSTATE.noDataFound;
+const UNSUPPORTED = SQLSTATE.featureNotSupported;
+const WRONG_STATE = SQLSTATE.objectNotInPrerequisiteState;
+
+/** The outcome of every function with arguments, if all of them are NULL, empty or large. */
+const EXPECTED: Readonly<Record<string, { null?: Outcome; empty: Outcome; large: Outcome }>> = {
+  "pgraft_init(integer, text, integer)": { null: NOT_NULL, empty: INVALID, large: INVALID },
+  "pgraft_add_node(integer, text, integer)": { null: NOT_NULL, empty: INVALID, large: INVALID },
+  "pgraft_add_node(text, integer)": { null: NOT_NULL, empty: INVALID, large: INVALID },
+  "pgraft_remove_node(integer)": { null: NOT_NULL, empty: INVALID, large: INVALID },
+  "pgraft_append_log(text)": { null: NOT_NULL, empty: "t", large: TOO_LARGE },
+  "pgraft_replicate_entry(text)": { null: NOT_NULL, empty: "t", large: TOO_LARGE },
+  // The first argument must be the current term, which is never 0.
+  "pgraft_log_append(bigint, text)": { null: NOT_NULL, empty: WRONG_STATE, large: INVALID },
+  // The largest integer is a valid log index, but the largest bigint is not.
+  "pgraft_read_log(integer)": { null: NOT_NULL, empty: INVALID, large: NOT_FOUND },
+  "pgraft_log_get_entry(bigint)": { null: NOT_NULL, empty: INVALID, large: INVALID },
+  "pgraft_commit_log(integer)": { null: NOT_NULL, empty: INVALID, large: NOT_FOUND },
+  "pgraft_log_commit(bigint)": { null: NOT_NULL, empty: INVALID, large: INVALID },
+  "pgraft_log_apply(bigint)": { null: NOT_NULL, empty: INVALID, large: INVALID },
+  "pgraft_kv_put(text, text)": { null: "f", empty: "f", large: TOO_LARGE },
+  "pgraft_kv_get(text)": { null: null, empty: null, large: null },
+  "pgraft_kv_exists(text)": { null: "f", empty: "f", large: "f" },
+  "pgraft_kv_delete(text)": { null: "f", empty: "f", large: TOO_LARGE },
+  "pgraft_kv_put_local(text, text)": { null: UNSUPPORTED, empty: UNSUPPORTED, large: UNSUPPORTED },
+  "pgraft_kv_delete_local(text)": { null: UNSUPPORTED, empty: UNSUPPORTED, large: UNSUPPORTED },
+  "pgraft_record_applied_index(bigint)": { null: UNSUPPORTED, empty: UNSUPPORTED, large: UNSUPPORTED },
+  "pgraft_set_debug(boolean)": { null: NOT_NULL, empty: "t", large: "t" },
+  // NULL would switch over to the best standby, which another step covers.
+  "pgraft_switchover(integer)": { empty: INVALID, large: INVALID },
 };
 
 /** A function's name with the types of its arguments. */
-export function signature({ name, arguments: args }: SqlFunction): string {
+function signatureOf({ name, arguments: args }: SqlFunction): string {
   return `${name}(${args.map(({ type }) => type).join(", ")})`;
 }
 
-function callWith(row: SqlFunction, valueOf: (type: SqlType) => string): string {
-  const values = row.arguments.map(({ type }) => `${valueOf(type)}::${type}`);
-  return `select * from ${row.name}(${values.join(", ")})`;
+/** Returns a call of a function, with a value for each argument's type. */
+export function callWith(fn: SqlFunction, valueOf: (type: SqlType) => string): string {
+  const values = fn.arguments.map(({ type }) => `${valueOf(type)}::${type}`);
+  return `${fn.name}(${values.join(", ")})`;
 }
 
-/** A call of a function with NULL for every argument. */
-export function callWithNulls(row: SqlFunction): string {
-  return callWith(row, () => "null");
+async function outcomeOf(node: PgNode, call: string): Promise<Outcome> {
+  const result = await trySql(node, `select * from ${call}`, LONG_CALL);
+  return "code" in result ? result.code : result.rows[0]?.[0] ?? null;
 }
 
-/** A call of a function with plausible arguments. */
-export function callWithSome(row: SqlFunction): string {
-  return callWith(row, (type) => type === "text" ? "'127.0.0.1:1'" : "9");
-}
-
-/** Runs a call and returns its result as an {@linkcode Expected}. */
-export async function outcomeOf(node: PgNode, sql: string): Promise<Expected> {
-  const outcome = await trySql(node, sql, { timeoutMs: 30_000 });
-  if ("code" in outcome) return outcome.code;
-  return outcome.rows[0]?.[0] ?? "∅";
-}
-
-/** Calls every function that has arguments with NULL, extreme and invalid values. */
-export async function takesAnyValue(cluster: PgCluster): Promise<void> {
+/** Calls every function that has arguments, on the Raft leader. */
+export async function testExtremeArguments(step: OrderedStep, cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
-  const rows = SQL_FUNCTIONS.filter(({ arguments: args }) => args.length > 0);
-  assertEquals(rows.map(signature).toSorted(), Object.keys(EXPECTED).toSorted());
+  const functions = SQL_FUNCTIONS.filter((fn) => fn.arguments.length > 0);
 
-  const outcomes = await Promise.all(rows.map(async (row) => {
-    const [onNull] = EXPECTED[signature(row)] ?? [null];
-    return [
-      signature(row),
-      [
-        onNull === null ? null : await outcomeOf(leader, callWithNulls(row)),
-        await outcomeOf(leader, callWith(row, (type) => EXTREME_VALUES.empty[type])),
-        await outcomeOf(leader, callWith(row, (type) => EXTREME_VALUES.large[type])),
-      ],
-    ];
-  }));
-  assertEquals<unknown>(Object.fromEntries(outcomes), EXPECTED);
+  await step("an outcome is specified for every function with arguments", () => {
+    assertEquals(functions.map(signatureOf).toSorted(), Object.keys(EXPECTED).toSorted());
+  });
 
-  // A byte that is not valid UTF-8.
-  for (const row of rows) {
-    if (!row.arguments.some(({ type }) => type === "text")) continue;
-    const call = callWith(row, (type) => type === "text" ? "E'\\xff'" : "null");
-    assertEquals([row.name, await outcomeOf(leader, call)], [row.name, CHARACTER_NOT_IN_REPERTOIRE]);
+  for (const kind of ["null", "empty", "large"] as const) {
+    await step(`every function returns or fails as specified for ${kind} arguments`, async () => {
+      await Promise.all(functions.map(async (fn) => {
+        const expected = EXPECTED[signatureOf(fn)]?.[kind];
+        if (expected === undefined) return;
+        const call = callWith(fn, (type) => kind === "null" ? "null" : EXTREME_VALUES[kind][type]);
+
+        assertEquals(await outcomeOf(leader, call), expected, call);
+      }));
+    });
   }
+
+  await step("every function with a text argument rejects invalid UTF-8", async () => {
+    for (const fn of functions.filter((fn) => fn.arguments.some(({ type }) => type === "text"))) {
+      const call = callWith(fn, (type) => type === "text" ? "E'\\xff'" : "null");
+
+      await assertFails(leader, `select * from ${call}`, SQLSTATE.characterNotInRepertoire, LONG_CALL);
+    }
+  });
 }
 
-/**
- * Checks that an unprivileged role is denied everything, and a monitor all admin access, even with invalid arguments.
- */
-export async function refusesUnprivilegedRoles(node: PgNode): Promise<void> {
-  for (const row of SQL_FUNCTIONS) {
-    for (const schema of ["pgraft", "public"]) {
-      const call = callWithNulls(row).replace(row.name, `${schema}.${row.name}`);
-      const roles = row.access === "admin" ? ["nobody", "watcher"] : ["nobody"];
-      for (const role of roles) {
-        const outcome = await trySql(node, call, { role });
-        const code = "code" in outcome ? outcome.code : "";
-        assertEquals([role, call, code], [role, call, INSUFFICIENT_PRIVILEGE]);
-      }
-    }
-  }
-
-  for (const { schema, name, access } of SQL_VIEWS) {
-    const roles = access === "admin" ? ["nobody", "watcher"] : ["nobody"];
-    for (const role of roles) {
-      const outcome = await trySql(node, `select * from ${schema}.${name}`, { role });
-      const code = "code" in outcome ? outcome.code : "";
-      assertEquals([role, name, code], [role, name, INSUFFICIENT_PRIVILEGE]);
-    }
-  }
-}
-
-/** The SQLSTATEs of the functions that fail without a leader. */
-const LEADERLESS: Readonly<Record<string, string>> = {
-  "pgraft_init(integer, text, integer)": "55000",
-  pgraft_append_log: "RF002",
-  pgraft_replicate_entry: "RF002",
-  pgraft_log_append: "RF002",
-  pgraft_kv_put: "RF002",
-  pgraft_kv_delete: "RF002",
-  pgraft_kv_reset: "RF002",
-  pgraft_add_node: "RF002",
-  pgraft_remove_node: "RF002",
-  pgraft_read_log: "RF002",
-  pgraft_log_get_entry: "RF002",
-  pgraft_kv_get: "RF002",
-  pgraft_kv_exists: "RF002",
-  pgraft_kv_list_keys: "RF002",
-  pgraft_log_sync_with_leader: "RF002",
-  pgraft_switchover: "RF002",
-  pgraft_force_election: "RF002",
-  pgraft_kv_put_local: "0A000",
-  pgraft_kv_delete_local: "0A000",
-  pgraft_record_applied_index: "0A000",
+/** The functions that fail without a leader, by signature or by name. All others succeed. */
+const ERRORS_WITHOUT_LEADER: Readonly<Record<string, string>> = {
+  pgraft_append_log: SQLSTATE.noLeader,
+  pgraft_replicate_entry: SQLSTATE.noLeader,
+  pgraft_log_append: SQLSTATE.noLeader,
+  pgraft_kv_put: SQLSTATE.noLeader,
+  pgraft_kv_delete: SQLSTATE.noLeader,
+  pgraft_kv_reset: SQLSTATE.noLeader,
+  pgraft_add_node: SQLSTATE.noLeader,
+  pgraft_remove_node: SQLSTATE.noLeader,
+  pgraft_read_log: SQLSTATE.noLeader,
+  pgraft_log_get_entry: SQLSTATE.noLeader,
+  pgraft_kv_get: SQLSTATE.noLeader,
+  pgraft_kv_exists: SQLSTATE.noLeader,
+  pgraft_kv_list_keys: SQLSTATE.noLeader,
+  pgraft_log_sync_with_leader: SQLSTATE.noLeader,
+  pgraft_switchover: SQLSTATE.noLeader,
+  // These fail with a leader too.
+  "pgraft_init(integer, text, integer)": WRONG_STATE,
+  pgraft_kv_put_local: UNSUPPORTED,
+  pgraft_kv_delete_local: UNSUPPORTED,
+  pgraft_record_applied_index: UNSUPPORTED,
 };
 
-/**
- * Checks every function and view on a node that knows no leader.
- *
- * @param callOf Returns a valid call of a function, or null to skip it.
- */
-export async function answersWithoutLeader(node: PgNode, callOf: (row: SqlFunction) => string | null): Promise<void> {
-  const outcomes = await Promise.all(SQL_FUNCTIONS.map(async (row) => {
-    const call = callOf(row);
-    if (call === null) return null;
-    const outcome = await trySql(node, call, { timeoutMs: 30_000 });
-    return [signature(row), "code" in outcome ? outcome.code : ""];
-  }));
+/** Functions that would stop the node, or could take effect after their step. */
+const NOT_CALLED_WITHOUT_LEADER: ReadonlySet<string> = new Set(["pgraft_stop", "pgraft_force_election"]);
 
-  const tried = outcomes.filter((outcome) => outcome !== null);
-  assertEquals(
-    tried,
-    tried.map(([name = ""]) => [name, LEADERLESS[name] ?? LEADERLESS[name.slice(0, name.indexOf("("))] ?? ""]),
-  );
+/** Returns a call whose arguments pass validation. Unless harmless ones are known, they name a node that is absent. */
+function wellFormedCallOf(fn: SqlFunction): string {
+  if (fn.name in HARMLESS_ARGUMENTS) return `${fn.name}(${HARMLESS_ARGUMENTS[fn.name]})`;
+  return callWith(fn, (type) => type === "text" ? "'127.0.0.1:1'" : "9");
+}
 
-  const views = await Promise.all(SQL_VIEWS.map(async ({ schema, name }) => {
-    const outcome = await trySql(node, `select * from ${schema}.${name}`);
-    return [name, "code" in outcome ? outcome.code : ""];
-  }));
-  assertEquals(views, SQL_VIEWS.map(({ name }) => [name, ""]));
+async function switchFailover(node: PgNode, action: "pause" | "resume"): Promise<void> {
+  await until(async () => void okValue(await node.agent.client.request("POST", `/v1/${action}`, {})), { what: action });
+}
+
+/** Freezes pgraft on two of the three nodes, with failover paused so that the primary stays. Undoes both at the end. */
+export async function testWithoutQuorum(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  const [node, ...others] = cluster.nodes;
+  assert(node);
+  await rowsOf((await cluster.settled()).primary, "select 1");
+  await switchFailover(node, "pause");
+  for (const { agent } of others) agent.freeze();
+
+  try {
+    await step("without a quorum, a node reports no leader", async () => {
+      await untilSqlValue(node, "select pgraft_get_leader()", "0");
+      assertEquals(await sqlValue(node, "select pgraft_is_leader()"), "f");
+    });
+
+    await step("without a quorum, a node reports a critical state", async () => {
+      assertEquals(await sqlValue(node, "select has_quorum from pgraft_status()"), "f");
+      assertEquals(await sqlValue(node, "select pgraft_get_cluster_health()::json ->> 'overall_status'"), "critical");
+    });
+
+    await step("without a quorum, only the functions that need one fail", async () => {
+      const functions = SQL_FUNCTIONS.filter(({ name }) => !NOT_CALLED_WITHOUT_LEADER.has(name));
+
+      await Promise.all(functions.map(async (fn) => {
+        const call = `select * from ${wellFormedCallOf(fn)}`;
+        const expected = ERRORS_WITHOUT_LEADER[signatureOf(fn)] ?? ERRORS_WITHOUT_LEADER[fn.name] ?? null;
+        assertEquals(await sqlStateOf(node, call, LONG_CALL), expected, call);
+      }));
+    });
+
+    await step("without a quorum, every view can be read", async () => {
+      await Promise.all(SQL_VIEWS.map(({ schema, name }) => rowsOf(node, `select * from ${schema}.${name}`)));
+    });
+  } finally {
+    for (const { agent } of others) agent.thaw();
+  }
+
+  await cluster.settled();
+  await switchFailover(node, "resume");
 }
