@@ -1,16 +1,19 @@
 /**
  * Mutation tests for the fault scripts of the stand, the fault-injection rig in tests/stand. Each test builds pgraft
- * with one known bug, and expects that bug's script to fail.
+ * with one known bug, and expects that bug's script to fail. A script has one command per line: it injects a fault into
+ * a real cluster, or checks the cluster with `expect` or `ctl kv get`.
  *
  * @module
  */
-import { assertMatch } from "@std/assert";
+import { assert, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
+import { withTempDirectory } from "../../kits/base/directory.ts";
+import { print } from "../../kits/base/print.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
 import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { patchedFiles, STAND_BUGS } from "../../sim/mutations/mod.ts";
-import { tryFaultScript } from "./stand_process.ts";
+import { type ScriptFailure, tryFaultScript } from "./stand_process.ts";
 
 const PROGRAM_PATHS = [
   "deno.json",
@@ -26,27 +29,37 @@ const PROGRAM_PATHS = [
 /** Whether a bug shows may depend on timing. */
 const MAX_RUNS = 5;
 
+/** The stand reports a failure as "FILE:LINE: COMMAND". */
+const FAILED_CHECK = /\.stand:\d+: (?:expect|ctl kv get)/;
+/** Line 2 of a script expects a healthy cluster, before any fault. */
+const FAILED_BEFORE_ANY_FAULT = /\.stand:2:/;
+
+/** Bundles a copy of pgraft that has the bug, and returns the path of its main script. */
+async function buildWithBug(bug: typeof STAND_BUGS[number], directory: string): Promise<string> {
+  const patched = await patchedFiles(bug, (file) => Deno.readTextFile(join(REPOSITORY_ROOT, file)));
+  await copyRepository(directory, PROGRAM_PATHS, patched);
+  return await bundleProgram(join(directory, "bundle"), directory);
+}
+
+/** Runs a fault script against a build until it fails. Returns null if it passes every time. */
+async function firstFailure(script: string, build: string): Promise<ScriptFailure | null> {
+  for (let run = 0; run < MAX_RUNS; run++) {
+    const failure = await tryFaultScript(script, { [BUNDLE_VARIABLE]: build });
+    if (failure !== null) return failure;
+  }
+  return null;
+}
+
 for (const bug of STAND_BUGS) {
-  Deno.test(`a fault script detects the mutation ${bug.name}`, async (t) => {
-    await using stack = new AsyncDisposableStack();
-    const checkout = stack.adopt(
-      await Deno.makeTempDir({ prefix: "pgraft-planted-" }),
-      (path) => Deno.remove(path, { recursive: true }),
-    );
-    const patched = await patchedFiles(bug, (file) => Deno.readTextFile(join(REPOSITORY_ROOT, file)));
-    await copyRepository(checkout, PROGRAM_PATHS, patched);
-    const script = await bundleProgram(join(checkout, "bundle"), checkout);
+  Deno.test(`a fault script detects the mutation ${bug.name}`, () =>
+    withTempDirectory(async (directory) => {
+      const build = await buildWithBug(bug, directory);
 
-    let failure = null;
-    for (let runs = 0; failure === null && runs < MAX_RUNS; runs++) {
-      failure = await tryFaultScript(bug.script, { [BUNDLE_VARIABLE]: script });
-    }
+      const failure = await firstFailure(bug.script, build);
 
-    const [reason = ""] = (failure ?? "not caught").split("\n");
-    // The script must fail at an expectation, and not at the one on line 2, which precedes every fault.
-    await t.step(
-      reason.replace(/^\S+ \S+\//, ""),
-      () => assertMatch(reason, /\.stand:(?!2:)\d+: (?:expect|ctl kv get)/),
-    );
-  });
+      assert(failure, `${bug.script} has passed ${MAX_RUNS} times`);
+      print(failure.reason);
+      assertMatch(failure.reason, FAILED_CHECK);
+      assertNotMatch(failure.reason, FAILED_BEFORE_ANY_FAULT);
+    }));
 }

@@ -4,15 +4,11 @@
  *
  * @module
  */
-import { assert } from "@std/assert";
 import { basename } from "node:path";
-import { FAULT_SCRIPTS, tryFaultScript } from "./stand_process.ts";
+import { assertFaultScriptPasses, FAULT_SCRIPTS } from "./stand_process.ts";
 
 for (const file of Deno.readDirSync(FAULT_SCRIPTS)) {
   const name = basename(file.name, ".stand");
 
-  Deno.test(`the fault script ${name} passes`, async () => {
-    const failure = await tryFaultScript(name);
-    assert(failure === null, failure ?? "");
-  });
+  Deno.test(`the fault script ${name} passes`, () => assertFaultScriptPasses(name));
 }

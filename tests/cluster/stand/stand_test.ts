@@ -1,5 +1,6 @@
 /**
- * Tests the stand, the fault-injection rig in tests/stand: two of its partition scripts, and its interactive prompt.
+ * Tests the stand, the fault-injection rig in tests/stand: two of its partition scripts, and its interactive prompt. A
+ * script in docs/examples/faults injects faults into a real cluster, and states what it expects.
  *
  * @module
  */
@@ -11,22 +12,20 @@ import { canMakeNetworks, until } from "../../kits/nodes/mod.ts";
 import { processesNaming } from "../../kits/postgres/mod.ts";
 import { runTool } from "../../kits/programs.ts";
 import { openTerminal, TMUX_PROGRAM } from "../../kits/terminal/mod.ts";
-import { startStandProcess, tryFaultScript } from "./stand_process.ts";
+import { orderedSteps } from "../setup/ordered_steps.ts";
+import { assertFaultScriptPasses, startStandProcess } from "./stand_process.ts";
 
 const NEEDS = "needs root, iproute2 and nftables";
+const ignore = !canMakeNetworks();
 const WAIT_MS = 120_000;
 
-const PARTITION_SCRIPTS = [
-  { name: "an isolated primary acknowledges no commit, and rejoins as a standby", script: "split-brain" },
-  { name: "of five nodes partitioned two to three, only the three accept writes", script: "five-two-three" },
-];
+Deno.test(`an isolated primary steps down without acknowledging a commit (${NEEDS})`, { ignore }, async () => {
+  await assertFaultScriptPasses("split-brain");
+});
 
-for (const { name, script } of PARTITION_SCRIPTS) {
-  Deno.test(`${name} (${NEEDS})`, { ignore: !canMakeNetworks() }, async () => {
-    const failure = await tryFaultScript(script);
-    assert(failure === null, failure ?? "");
-  });
-}
+Deno.test(`of five nodes partitioned two to three, only the three accept writes (${NEEDS})`, { ignore }, async () => {
+  await assertFaultScriptPasses("five-two-three");
+});
 
 /** Leaves behind the mounts, processes and loop devices of a stand that could not clean up. */
 async function killStandWithHungDisk(directory: string): Promise<void> {
@@ -41,45 +40,48 @@ async function killStandWithHungDisk(directory: string): Promise<void> {
   await stand.kill();
 }
 
-Deno.test(`the stand's prompt runs commands, and cleans up after a killed stand (${NEEDS}, loop devices and tmux)`, {
-  ignore: !canMakeNetworks() || !existsSync(TMUX_PROGRAM),
-}, async () => {
-  await using stack = new AsyncDisposableStack();
-  const directory = stack.adopt(
-    await Deno.makeTempDir({ prefix: "pgraft-" }),
-    (path) => Deno.remove(path, { recursive: true }),
-  );
+// The steps share one prompt and run in order. Above the prompt is a matrix of the network links. The row of node 2 is
+// "2  1 . 3", where "." is the node itself, and "x" replaces a peer whose link to it is cut.
+Deno.test(`the stand's prompt (${NEEDS}, loop devices and tmux)`, {
+  ignore: ignore || !existsSync(TMUX_PROGRAM),
+}, async (t) => {
+  const step = orderedSteps(t);
+  await using cleanup = new AsyncDisposableStack();
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-" });
+  cleanup.defer(() => Deno.remove(directory, { recursive: true }));
   await Deno.chmod(directory, 0o711);
   await killStandWithHungDisk(directory);
 
   const script = `'${Deno.execPath()}' task stand; echo ended $?`;
-  const terminal = stack.use(await openTerminal(script, { directory, env: {} }));
+  const terminal = cleanup.use(await openTerminal(script, { directory, env: {} }));
   // The prompt must end the stand before its directory goes, also after a failure.
-  stack.defer(async () => {
+  cleanup.defer(async () => {
     await terminal.type("C-c");
     await terminal.shows(/ended \d/).catch(() => {});
   });
-
-  // "d" drops a link and "r" restores it. In the link matrix above the prompt, "x" marks a dropped link.
-  const session: [input: string, screen: RegExp][] = [
-    ["", /^NODE[^]*primary +writes[^]*stand>$/],
-    ["d 1 1", /no link to itself/],
-    ["kill 7", /no node "7"/],
-    ["flsh", /did you mean flush/],
-    ["d 1 2", /\n1 +\. 2 3 .*\n2 +x \. 3 /],
-    ["stat", /1 > 2 +cut/],
-    ["r 1 2", /\n2 +1 \. 3 /],
-    ["check", /No acknowledged row is lost/],
-    ["q", /ended 0/],
-  ];
-  for (const [input, screen] of session) {
+  const assertAnswer = async (input: string, screen: RegExp): Promise<void> => {
     await terminal.type(input, "Enter");
     await until(() => terminal.shows(screen), { what: `${input} is answered`, timeoutMs: WAIT_MS });
-  }
+  };
 
-  assertEquals((await listNames(directory)).filter((name) => name.startsWith("pgraft-")), []);
-  assertEquals(processesNaming(join(directory, "pgraft-")), []);
-  await until(async () => !(await runTool(["losetup", "--all"])).includes(directory) || null, {
-    what: "the loop devices are free",
+  await step("shows the nodes on an empty line", () => assertAnswer("", /^NODE[^]*primary +writes[^]*stand>$/));
+  await step("refuses to drop a node's link to itself", () => assertAnswer("d 1 1", /no link to itself/));
+  await step("refuses an unknown node", () => assertAnswer("kill 7", /no node "7"/));
+  await step("suggests a command for a typo", () => assertAnswer("flsh", /did you mean flush/));
+  await step("drops a link in one direction on d", () => assertAnswer("d 1 2", /\n1 +\. 2 3 .*\n2 +x \. 3 /));
+  await step("lists the dropped link on stat", () => assertAnswer("stat", /1 > 2 +cut/));
+  await step("restores the link on r", () => assertAnswer("r 1 2", /\n2 +1 \. 3 /));
+  await step("verifies the written rows on check", () => assertAnswer("check", /No acknowledged row is lost/));
+  await step("exits cleanly on q", () => assertAnswer("q", /ended 0/));
+
+  await step("leaves no file or process behind, not even of a stand that was killed before", async () => {
+    assertEquals((await listNames(directory)).filter((name) => name.startsWith("pgraft-")), []);
+    assertEquals(processesNaming(join(directory, "pgraft-")), []);
+  });
+
+  await step("frees the loop devices of both stands", async () => {
+    await until(async () => assert(!(await runTool(["losetup", "--all"])).includes(directory)), {
+      what: "the loop devices are free",
+    });
   });
 });
