@@ -1,10 +1,11 @@
-// Kills and restarts a node in each phase of a major upgrade. The cluster must end up entirely on the old or the new
-// version, with all of its data.
+// Kills and restarts a node in each phase of a major upgrade from OLD to NEW. The cluster must end up entirely on one
+// of the two versions, with all of its data: the tables of CONTENT, and every row that a ledger's clients have had
+// acknowledged meanwhile. Without NEW, the tests are skipped, and LACKS_NEW adds the reason to their names.
 
 import { assert } from "@std/assert";
-import { until } from "../../kits/nodes/mod.ts";
+import { okValue, until } from "../../kits/nodes/mod.ts";
 import { onPrimary } from "../../kits/postgres/backup_kit.ts";
-import { checkLedger, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { checkLedger, type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertLedgerIntact, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertVersionAndChecksums,
@@ -16,83 +17,89 @@ import {
   untilUpgrade,
   UPGRADE_WAIT_MS,
 } from "../../kits/postgres/upgrade_kit.ts";
+import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
 
-/** Each phase's progress message. Phases that usually end on the old version come first, so they share a cluster. */
-const PHASES: Readonly<Record<string, RegExp>> = {
-  "the rehearsal": /running a trial upgrade/,
-  "the stop": /have paused client sessions/,
-  "pg_upgrade": /is running pg_upgrade/,
-  "the linking": /pg_upgrade has finished/,
-  "the start": /is committed/,
-};
-const VICTIMS = ["primary", "standby", "leader"] as const;
+interface Phase {
+  readonly name: string;
+  /** The progress message with which the phase begins. */
+  readonly message: RegExp;
+}
 
-/** Starts an upgrade, kills a node at the progress message, and returns the version on which the cluster ends. */
-async function killDuring(
-  cluster: PgCluster,
-  role: typeof VICTIMS[number],
-  progressMessage: RegExp,
-  attempt: number,
-): Promise<number> {
+/** The phases in which a kill usually ends on the old version come first, so that they share a cluster. */
+const PHASES: readonly Phase[] = [
+  { name: "the trial upgrade", message: /running a trial upgrade/ },
+  { name: "the stop of the old version", message: /have paused client sessions/ },
+  { name: "pg_upgrade", message: /is running pg_upgrade/ },
+  { name: "the linking of the files", message: /pg_upgrade has finished/ },
+  { name: "the start of the new version", message: /is committed/ },
+];
+
+const ROLES = ["primary", "standby", "Raft leader"] as const;
+type Role = typeof ROLES[number];
+
+const OLD_CLUSTER = { flags: { "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS };
+
+/** Gives each of the three nodes one role. Returns the node with this role, and a survivor that reports progress. */
+async function chooseVictim(cluster: PgCluster, role: Role): Promise<{ victim: PgNode; observer: PgNode }> {
   const { primary } = await cluster.settled();
-  const [standby = primary, leader = primary] = await cluster.standbys();
+  const [standby, leader] = await cluster.standbys();
+  assert(standby && leader);
   await cluster.transferLeadership(leader.agent);
-  const victim = { primary, standby, leader }[role];
-  const observer = victim === leader ? standby : leader;
+  const victim = { primary, standby, "Raft leader": leader }[role];
+  return { victim, observer: victim === leader ? standby : leader };
+}
 
-  await until(async () => (await post(observer, "/v1/upgrade", { to: NEW.dir })).kind === "ok" || null, {
+/** Starts the cluster's nth upgrade, kills a node in the phase, and returns the major version that results. */
+async function upgradeWithKill(cluster: PgCluster, role: Role, phase: Phase, attempt: number): Promise<number> {
+  const { victim, observer } = await chooseVictim(cluster, role);
+  await until(async () => void okValue(await post(observer, "/v1/upgrade", { to: NEW.dir })), {
     what: "the upgrade begins",
   });
   await untilUpgrade(
     observer,
-    `the upgrade reports ${progressMessage}`,
-    (upgrade) => upgrade.number === attempt && upgrade.steps.some(({ text }) => progressMessage.test(text)),
+    `the upgrade reaches ${phase.name}`,
+    ({ number, steps }) => number === attempt && steps.some(({ text }) => phase.message.test(text)),
   );
 
   await victim.kill();
   victim.restart();
 
-  const { stage } = await untilUpgrade(
-    observer,
-    "the upgrade ends",
-    ({ stage }) => stage === "open" || stage === "failed",
-  );
+  // The stage "open" means that the new version accepts connections.
+  const { stage } = await untilUpgrade(observer, "the upgrade ends", ({ stage }) => ["open", "failed"].includes(stage));
   return stage === "open" ? NEW.major : OLD.major;
 }
 
-for (const role of VICTIMS) {
-  Deno.test(
-    `no data is lost if the ${role} is killed in any phase of an upgrade${LACKS_NEW}`,
-    { ignore: LACKS_NEW !== "" },
-    async (t) => {
-      const phases = Object.entries(PHASES);
-      while (phases.length > 0) {
-        await withPgCluster(
-          { flags: { "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS },
-          async (cluster) => {
-            await onPrimary(cluster, ...CONTENT);
-            const checksums = await sumsOf((await cluster.settled()).primary);
-            await using ledger = startLedger({ hosts: cluster.routers(), spread: true, everyMs: 50 });
+/** Tries one phase after the other on a new cluster, and takes each from `phases`, until an upgrade succeeds. */
+function testUntilUpgraded(step: OrderedStep, role: Role, phases: Phase[]): Promise<void> {
+  return withPgCluster(OLD_CLUSTER, async (cluster) => {
+    await onPrimary(cluster, ...CONTENT);
+    const checksums = await sumsOf((await cluster.settled()).primary);
+    await using ledger = startLedger({ hosts: cluster.routers(), spread: true, everyMs: 50 });
 
-            // The cluster is reused until an upgrade succeeds. The remaining phases then get a new one.
-            let major = OLD.major;
-            for (let attempt = 1; major === OLD.major; attempt++) {
-              const [name, progressMessage] = phases.shift() ?? [];
-              if (!progressMessage) break;
-              major = await killDuring(cluster, role, progressMessage, attempt);
-              await ledger.untilAcknowledged(ROWS, UPGRADE_WAIT_MS);
-              assert(
-                await t.step(
-                  `after a kill in ${name}, all nodes run ${major}`,
-                  () => assertVersionAndChecksums(cluster, major, checksums),
-                ),
-              );
-            }
+    let major = OLD.major;
+    for (let attempt = 1; major === OLD.major; attempt++) {
+      const phase = phases.shift();
+      if (!phase) break;
 
-            assertLedgerIntact(await checkLedger(cluster, ledger));
-          },
-        );
-      }
-    },
-  );
+      await step(`a kill during ${phase.name} leaves all nodes on one version, with intact tables`, async () => {
+        major = await upgradeWithKill(cluster, role, phase, attempt);
+
+        await ledger.untilAcknowledged(ROWS, UPGRADE_WAIT_MS);
+        await assertVersionAndChecksums(cluster, major, checksums);
+      });
+    }
+
+    await step(`the cluster ends on version ${major} with every acknowledged row`, async () => {
+      assertLedgerIntact(await checkLedger(cluster, ledger));
+    });
+  });
+}
+
+for (const role of ROLES) {
+  Deno.test(`a major upgrade survives a kill of the ${role}${LACKS_NEW}`, { ignore: LACKS_NEW !== "" }, async (t) => {
+    const remainingPhases = [...PHASES];
+
+    // An upgraded cluster cannot be upgraded again, so the remaining phases get a new one.
+    while (remainingPhases.length > 0) await testUntilUpgraded(orderedSteps(t), role, remainingPhases);
+  });
 }

@@ -1,14 +1,19 @@
-// Upgrades pgraft itself. The "old" build is this source tree, and the "new" one is a patched copy with one more
-// feature level (see tests/compatibility/next_build.ts). New behavior must stay off until the operator raises the
-// level.
+// Upgrades pgraft itself. A cluster's feature level decides which features all of its nodes use, and new behavior must
+// stay off until the operator raises it. The "old" build is this source tree. The "new" one is a patched copy with one
+// more level, NEXT, which brings a new setting, a new command, and a default expiry time for tokens.
+//
+// The steps share one cluster and run in order. Nodes 1 to 3 run PostgreSQL, and node 4 is a witness, which only votes.
+// A ledger's clients write rows throughout, and record which were acknowledged. A standalone router is a connection
+// proxy outside the cluster, and always runs the old build.
 
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { BUNDLE_FLAGS } from "../../../base/mod.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { NEWEST_LEVEL } from "../../../server/platform/state/level.ts";
 import * as golden from "../../compatibility/golden.ts";
 import { NEXT, nextBuildFiles } from "../../compatibility/next_build.ts";
+import { withTempDirectory } from "../../kits/base/directory.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { type ClusterNode, type NodeClientResult, okValue, quoteForShell, until } from "../../kits/nodes/mod.ts";
@@ -18,13 +23,16 @@ import { assertLedgerIntact, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgre
 import { spawnStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 import { tryTool } from "../../kits/programs.ts";
 import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
-
-const levelCanBeRaisedMessage = (level: number): RegExp => new RegExp(`level ${level}[^]*upgrade level`);
-const levelTooNewMessage = (level: number, version: string): RegExp =>
-  new RegExp(`at feature level ${level}, which requires pgraft ${version} or later`);
+import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
 
 const SOURCES = ["base", "cli", "pg", "raft", "server", "deploy/std_stand_ins", "main.ts", "deno.json", "deno.lock"];
+const WITNESS_ID = 4;
+const NEWCOMER_ID = 5;
 const WAIT = { timeoutMs: 120_000 };
+const REQUIRES_NEW_BUILD = new RegExp(`at feature level ${NEXT.level}, which requires pgraft ${NEXT.version} or later`);
+/** Only the new level has the command that creates a token of this name. */
+const NEW_COMMAND = `token create ${NEXT.token} --permission read`;
+const RAISE_LEVEL = "upgrade level --yes";
 
 type Build = "old" | "new";
 
@@ -32,6 +40,7 @@ type Build = "old" | "new";
 class Builds {
   readonly #installed = new Map<number, Build>();
 
+  /** @param goldenOf Each build's own code for replaying a Raft directory. */
   private constructor(readonly root: string, readonly goldenOf: Record<Build, typeof golden>) {}
 
   static async create(root: string): Promise<Builds> {
@@ -40,6 +49,7 @@ class Builds {
     await copyRepository(source, [...SOURCES, "tests/compatibility/golden.ts"], await nextBuildFiles(REPOSITORY_ROOT));
     await bundleProgram(join(root, "old"));
     await bundleProgram(join(root, "new"), source);
+    // The launcher finds the node's ID in its arguments, and the name of its build in the file `installedID`.
     const lines = [
       String.raw`id=$(echo "$*" | sed 's|.*/node\([0-9]*\).*|\1|')`,
       `build=$(cat ${root}/installed$id 2>/dev/null || echo old)`,
@@ -66,11 +76,11 @@ class Builds {
 
 /** An operator's actions during the upgrade, and the checks after them. */
 class Upgrade {
-  #changes = 0;
+  #tokenCount = 0;
 
   constructor(readonly cluster: PgCluster, readonly builds: Builds, readonly ledger: Ledger) {}
 
-  /** Follows the guide for one node. */
+  /** Replaces the build on one node, as the guide says. */
   async replace(node: ClusterNode, build: Build): Promise<void> {
     await until(async () => (await tryCtl(this.cluster, `restart --check ${node.id}`)).code === 0 || null, {
       what: `node ${node.id} may be restarted`,
@@ -80,7 +90,7 @@ class Upgrade {
     await node.terminate();
     node.restart();
     await node.ready(WAIT.timeoutMs);
-    await this.work();
+    await this.makeChanges();
   }
 
   /** Replaces the build on all nodes, the primary last, and checks that it stays the primary. */
@@ -94,9 +104,9 @@ class Upgrade {
     assertEquals((await this.cluster.settled(WAIT.timeoutMs)).epoch, epoch);
   }
 
-  /** Writes rows and keys, with a snapshot on each node in between. Returns the expiry time of a new token. */
-  async work(): Promise<number | null> {
-    const name = `token${++this.#changes}`;
+  /** Creates a token, and writes keys and rows, with a Raft snapshot on each node in between. Returns the token. */
+  async makeChanges(): Promise<{ expires_at_ms: number | null }> {
+    const name = `token${++this.#tokenCount}`;
     await runCtl(this.cluster, `token create ${name} --permission read`);
     for (const { client } of this.cluster.cluster.nodes) {
       okValue(await client.request("POST", "/v1/snapshot", {}));
@@ -104,7 +114,7 @@ class Upgrade {
     }
     await this.ledger.untilAcknowledged(ROWS);
     const { tokens } = JSON.parse(await runCtl(this.cluster, "token list --json"));
-    return tokens.find((token: { name: string }) => token.name === name).expires_at_ms;
+    return tokens.find((token: { name: string }) => token.name === name);
   }
 
   /** Retries, because the nodes are read at different moments. A real divergence would persist. */
@@ -118,139 +128,214 @@ class Upgrade {
   async assertRefused(line: string, message: RegExp): Promise<void> {
     const { code, err } = await tryCtl(this.cluster, line);
     assertMatch(err.replaceAll(/\s+/g, " "), message);
-    assert(code !== 0);
+    assertNotEquals(code, 0);
   }
 
-  async assertDoesNotRun(node: ClusterNode, message: RegExp): Promise<void> {
-    node.restart();
-    assertEquals((await node.process().ended).code, 1);
-    assertMatch(node.process().output(), message);
+  /** Makes a node the primary, kills it, and restarts it after the failover. */
+  async failOverFrom({ id }: ClusterNode): Promise<void> {
+    const { cluster } = this;
+    if ((await cluster.settled(WAIT.timeoutMs)).primary.id !== id) await runCtl(cluster, `switchover ${id} --yes`);
+    const { primary, epoch } = await cluster.settled(WAIT.timeoutMs);
+    await primary.kill();
+    await cluster.untilWritable(epoch, WAIT.timeoutMs);
+    primary.restart();
+    await cluster.settled(WAIT.timeoutMs);
+  }
+
+  node(id: number): ClusterNode {
+    return this.cluster.cluster.node(id);
   }
 }
 
-Deno.test("pgraft is upgraded across a feature level, and back, under load", async (t) => {
-  await golden.withFiles({}, async (root) => {
-    const builds = await Builds.create(root);
-    const flags = LONG_TIMEOUT_FLAGS;
-    const command = ["sh", join(root, "launcher")];
-
-    await withPgCluster({ command, flags, size: 3, witness: true, readyTimeoutMs: WAIT.timeoutMs }, async (cluster) => {
-      await using ledger = startLedger({ hosts: cluster.routers(), everyMs: 20 });
-      const upgrade = new Upgrade(cluster, builds, ledger);
-      const [first, second, third, witness] = [1, 2, 3, 4].map((id) => cluster.cluster.node(id));
-      assert(first && second && third && witness);
-      const requiresNewBuild = levelTooNewMessage(NEXT.level, NEXT.version);
-      let hasPassed = true;
-      const step = async (name: string, run: () => Promise<void>): Promise<void> => {
-        hasPassed &&= await t.step(name, run);
-      };
-
-      await step("a rolling upgrade keeps the primary", () => upgrade.roll("new"));
-
-      // Only at the new level does a token get a default expiry time.
-      await step(
-        "the new build behaves like the old one until the level is raised",
-        async () => assertEquals(await upgrade.work(), null),
-      );
-
-      await step("a rolling downgrade keeps the primary", () => upgrade.roll("old"));
-
-      await step("a mixed cluster rejects the new features", async () => {
-        await upgrade.roll("new", [first, third]);
-        const requiresUpgrade = `requires feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
-        await upgrade.assertRefused(`token create ${NEXT.token} --permission read`, new RegExp(requiresUpgrade));
-        await upgrade.assertRefused("upgrade level --yes", /Upgrade node2, node4 to pgraft 99/);
-        assertMatch(JSON.stringify(await setNewSetting(first)), new RegExp(`${NEXT.setting} ${requiresUpgrade}`));
-      });
-
-      await step("a mixed cluster fails over from a primary of either build", async () => {
-        for (const id of [first.id, second.id]) {
-          if ((await cluster.settled(WAIT.timeoutMs)).primary.id !== id) {
-            await runCtl(cluster, `switchover ${id} --yes`);
-          }
-          const { primary, epoch } = await cluster.settled(WAIT.timeoutMs);
-          await primary.kill();
-          await cluster.untilWritable(epoch, WAIT.timeoutMs);
-          primary.restart();
-          await cluster.settled(WAIT.timeoutMs);
-          await upgrade.work();
-          await upgrade.assertEqualStates();
-        }
-      });
-
-      await step(
-        "an old witness, an unreachable node and an old standalone router each block the new level",
-        async () => {
-          await upgrade.roll("new", [second]);
-          await upgrade.assertRefused("upgrade level --yes", /Upgrade node4 to/);
-
-          await upgrade.roll("new", [witness]);
-          await witness.terminate();
-          await upgrade.assertRefused("upgrade level --yes", /node4 is unreachable/);
-          witness.restart();
-          await witness.ready(WAIT.timeoutMs);
-
-          await using router = await spawnStandaloneRouter(cluster, "edge");
-          await until(async () => await router.isReady() || null, { what: "the old router is ready", ...WAIT });
-          await upgrade.assertRefused("upgrade level --yes", /Upgrade the router at \S+ \(token edge\)/);
-        },
-      );
-
-      await step("raising the level enables the new features", async () => {
-        const { epoch } = await cluster.settled(WAIT.timeoutMs);
-        assertMatch(
-          await runCtl(cluster, "upgrade --check"),
-          levelCanBeRaisedMessage(NEWEST_LEVEL.level),
-        );
-        await until(async () => (await tryCtl(cluster, "upgrade level --dry-run")).code === 0 || null, {
-          what: "the router is forgotten",
-          ...WAIT,
-        });
-
-        await runShellOnNode(first, docBlock("docs/operate/upgrades.md#level"));
-
-        assertEquals(await upgrade.work(), NEXT.expiresAtMs);
-        await runCtl(cluster, `token create ${NEXT.token} --permission read`);
-        assertEquals((await setNewSetting(first)).status, 200);
-        await upgrade.assertEqualStates();
-        assertEquals((await cluster.settled(WAIT.timeoutMs)).epoch, epoch);
-      });
-
-      await step("the old build then refuses to run, and names the required version", async () => {
-        await witness.terminate();
-        await builds.install(witness.id, "old");
-        await upgrade.assertDoesNotRun(witness, requiresNewBuild);
-
-        // As after a crash that came before the directory was marked.
-        await Deno.writeTextFile(join(witness.directory, "format"), `level ${NEWEST_LEVEL.level} since 0.1.0\n`);
-        await upgrade.assertDoesNotRun(witness, requiresNewBuild);
-
-        await builds.install(witness.id, "new");
-        witness.restart();
-        await witness.ready(WAIT.timeoutMs);
-
-        await using router = await spawnStandaloneRouter(cluster, "late");
-        await until(() => requiresNewBuild.exec(router.log()), {
-          what: "the old router logs the required version",
-          ...WAIT,
-        });
-        assertMatch(await cluster.add(5).then(() => "It has joined", String), requiresNewBuild);
-      });
-
-      await step("a node with the new build joins", async () => {
-        await builds.install(5, "new");
-        await cluster.add(5);
-        await cluster.settled(WAIT.timeoutMs);
-        await upgrade.assertEqualStates();
-      });
-
-      await step("no acknowledged row is lost", async () => assertLedgerIntact(await checkLedger(cluster, ledger)));
-      assert(hasPassed, "A step has failed");
-    });
-  });
-});
-
-/** The tests' own `ctl` is of the old build, and does not know the setting. */
+/** Uses the API, because the tests' own `ctl` is of the old build, and does not know the setting. */
 function setNewSetting({ client }: ClusterNode): Promise<NodeClientResult<unknown>> {
   return client.request("POST", "/v1/config", { cluster: { [NEXT.setting]: "true" } }, WAIT);
 }
+
+async function restartUntilReady(node: ClusterNode): Promise<void> {
+  node.restart();
+  await node.ready(WAIT.timeoutMs);
+}
+
+async function assertRefusesToStart(node: ClusterNode): Promise<void> {
+  node.restart();
+  assertEquals((await node.process().ended).code, 1);
+  assertMatch(node.process().output(), REQUIRES_NEW_BUILD);
+}
+
+/** Leaves every node on the old build. */
+async function testRollingChanges(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+  await step("a rolling upgrade keeps the primary", () => upgrade.roll("new"));
+
+  await step("the new build behaves like the old one until the level is raised", async () => {
+    const token = await upgrade.makeChanges();
+
+    assertEquals(token.expires_at_ms, null);
+  });
+
+  await step("a rolling downgrade keeps the primary", () => upgrade.roll("old"));
+}
+
+/** Upgrades nodes 1 and 3. */
+async function testMixedCluster(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+  const [newNode, oldNode] = [upgrade.node(1), upgrade.node(2)];
+  const requiresUpgrade = `requires feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
+
+  await step("upgrading only some nodes keeps the primary", () => upgrade.roll("new", [newNode, upgrade.node(3)]));
+
+  await step("a mixed cluster rejects the new command", async () => {
+    await upgrade.assertRefused(NEW_COMMAND, new RegExp(requiresUpgrade));
+  });
+
+  await step("a mixed cluster does not raise its level", async () => {
+    await upgrade.assertRefused(RAISE_LEVEL, /Upgrade node2, node4 to pgraft 99/);
+  });
+
+  await step("a mixed cluster rejects the new setting", async () => {
+    const response = await setNewSetting(newNode);
+
+    assertMatch(JSON.stringify(response), new RegExp(`${NEXT.setting} ${requiresUpgrade}`));
+  });
+
+  for (const [build, node] of Object.entries({ new: newNode, old: oldNode })) {
+    await step(`a mixed cluster fails over from a primary of the ${build} build`, async () => {
+      await upgrade.failOverFrom(node);
+
+      await upgrade.makeChanges();
+      await upgrade.assertEqualStates();
+    });
+  }
+}
+
+/** Upgrades the remaining nodes. */
+async function testBlockers(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+  const witness = upgrade.node(WITNESS_ID);
+
+  await step("an old witness blocks the new level", async () => {
+    await upgrade.roll("new", [upgrade.node(2)]);
+
+    await upgrade.assertRefused(RAISE_LEVEL, /Upgrade node4 to/);
+  });
+
+  await step("an unreachable node blocks the new level", async () => {
+    await upgrade.roll("new", [witness]);
+    await witness.terminate();
+
+    await upgrade.assertRefused(RAISE_LEVEL, /node4 is unreachable/);
+
+    await restartUntilReady(witness);
+  });
+
+  await step("an old standalone router blocks the new level", async () => {
+    await using router = await spawnStandaloneRouter(upgrade.cluster, "edge");
+    await until(async () => await router.isReady() || null, { what: "the old router is ready", ...WAIT });
+
+    await upgrade.assertRefused(RAISE_LEVEL, /Upgrade the router at \S+ \(token edge\)/);
+  });
+}
+
+async function testRaisedLevel(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+  const { cluster } = upgrade;
+  const { epoch: epochBefore } = await cluster.settled(WAIT.timeoutMs);
+
+  await step("upgrade --check suggests raising the level", async () => {
+    assertMatch(await runCtl(cluster, "upgrade --check"), new RegExp(`level ${NEWEST_LEVEL.level}[^]*upgrade level`));
+  });
+
+  await step("the level can be raised once the stopped router is forgotten", async () => {
+    await until(async () => assertEquals((await tryCtl(cluster, "upgrade level --dry-run")).code, 0), {
+      what: "the router is forgotten",
+      ...WAIT,
+    });
+
+    await runShellOnNode(upgrade.node(1), docBlock("docs/operate/upgrades.md#level"));
+  });
+
+  await step("the new level gives a token a default expiry time", async () => {
+    const token = await upgrade.makeChanges();
+
+    assertEquals(token.expires_at_ms, NEXT.expiresAtMs);
+  });
+
+  await step("the new level accepts the new command", () => runCtl(cluster, NEW_COMMAND));
+
+  await step("the new level accepts the new setting", async () => {
+    assertEquals((await setNewSetting(upgrade.node(1))).status, 200);
+  });
+
+  await step("all nodes have the same state at the new level", () => upgrade.assertEqualStates());
+
+  await step("raising the level has kept the primary", async () => {
+    assertEquals((await cluster.settled(WAIT.timeoutMs)).epoch, epochBefore);
+  });
+}
+
+async function testOldBuildAtNewLevel(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+  const { cluster, builds } = upgrade;
+  const witness = upgrade.node(WITNESS_ID);
+
+  await step("a downgraded node refuses to start", async () => {
+    await witness.terminate();
+    await builds.install(witness.id, "old");
+
+    await assertRefusesToStart(witness);
+  });
+
+  await step("it also refuses if a crash has left its directory marked with the old level", async () => {
+    await Deno.writeTextFile(join(witness.directory, "format"), `level ${NEWEST_LEVEL.level} since 0.1.0\n`);
+
+    await assertRefusesToStart(witness);
+  });
+
+  await step("it starts again with the new build", async () => {
+    await builds.install(witness.id, "new");
+
+    await restartUntilReady(witness);
+  });
+
+  await using router = await spawnStandaloneRouter(cluster, "late");
+
+  await step("an old standalone router logs the required version", async () => {
+    await until(() => REQUIRES_NEW_BUILD.exec(router.log()), { what: "the router logs the version", ...WAIT });
+  });
+
+  await step("a node with the old build cannot join", async () => {
+    const error = await assertRejects(() => cluster.add(NEWCOMER_ID));
+
+    assertMatch(String(error), REQUIRES_NEW_BUILD);
+  });
+}
+
+async function testNewBuildJoins(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+  const { cluster, builds } = upgrade;
+
+  await step("a node with the new build joins", async () => {
+    await builds.install(NEWCOMER_ID, "new");
+
+    await cluster.add(NEWCOMER_ID);
+
+    await cluster.settled(WAIT.timeoutMs);
+    await upgrade.assertEqualStates();
+  });
+}
+
+Deno.test("an upgrade of pgraft across a feature level, under load:", (t) =>
+  withTempDirectory(async (root) => {
+    const step = orderedSteps(t);
+    const builds = await Builds.create(root);
+    const command = ["sh", join(root, "launcher")];
+    const options = { command, flags: LONG_TIMEOUT_FLAGS, size: 3, witness: true, readyTimeoutMs: WAIT.timeoutMs };
+
+    await withPgCluster(options, async (cluster) => {
+      await using ledger = startLedger({ hosts: cluster.routers(), everyMs: 20 });
+      const upgrade = new Upgrade(cluster, builds, ledger);
+
+      await testRollingChanges(step, upgrade);
+      await testMixedCluster(step, upgrade);
+      await testBlockers(step, upgrade);
+      await testRaisedLevel(step, upgrade);
+      await testOldBuildAtNewLevel(step, upgrade);
+      await testNewBuildJoins(step, upgrade);
+      await step("no acknowledged row is lost", async () => assertLedgerIntact(await checkLedger(cluster, ledger)));
+    });
+  }));
