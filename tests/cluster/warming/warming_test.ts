@@ -1,11 +1,15 @@
-// Cache warming loads the primary's most used pages, its hot set, into the standbys' shared buffers. The steps share
-// one cluster and run in order. The hot set is the table `orders` in the database `shop`.
+// Cache warming loads the primary's most used pages, its hot set, into the standbys' shared buffers, so that a new
+// primary does not start with a cold cache. Here the hot set is the table `orders` in the database `shop`.
+//
+// The steps of the first test share a cluster of three nodes and run in order. A restart empties a standby's shared
+// buffers, and a low postgresql.warming_max_rate then keeps it loading for as long as a step needs.
 
 import { assert, assertEquals, assertMatch, assertNotEquals, assertStringIncludes } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import type { WarmingJson } from "../../../server/platform/http/schemas.ts";
+import { withTempDirectory } from "../../kits/base/directory.ts";
 import { startBrowser } from "../../kits/browser/browser.ts";
 import { openWebUi, planAction, scriptErrors, showView } from "../../kits/browser/page_kit.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
@@ -18,16 +22,18 @@ import {
   CHANGE_TIMEOUT_MS,
   completeMemberTask,
   LONG_TIMEOUT_FLAGS,
-  testOnCluster,
   underLoad,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
+import { needing } from "../../kits/programs.ts";
 import { WEB_UI } from "../../wording/patterns/web_ui.ts";
+import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
 
 const TABLE_BLOCKS = 3000;
-/** Longer than the pause between two scans, and a load. */
+/** Covers the pause between two scans of the hot set, and its loading. */
 const WARMING_TIMEOUT_MS = 180_000;
-const CHURN_ROUNDS = 15;
+const LOCK_ROUNDS = 15;
+const UNLIMITED_RATE = "0";
 
 /** Returns SQL for a table with one row per block. */
 function createTable(name: string): string {
@@ -56,6 +62,7 @@ async function bufferedBlocks(node: PgNode): Promise<number> {
   return Number(await queryShop(node, sql));
 }
 
+/** Returns what the status says about a node's warming; null if the node is not being warmed. */
 async function warmingOf(cluster: PgCluster, node: PgNode): Promise<WarmingJson | null> {
   return (await cluster.view()).members.find(({ id }) => id === node.id)?.warming ?? null;
 }
@@ -67,174 +74,278 @@ function untilWarming(cluster: PgCluster, node: PgNode, state: WarmingJson["stat
   }, { what: `the warming of node ${node.id} is ${state}`, timeoutMs: WARMING_TIMEOUT_MS });
 }
 
+/** `share` is the part of the hot set that the standby reports as loaded. */
 async function assertWarm(cluster: PgCluster, standby: PgNode): Promise<void> {
   const { share } = await untilWarming(cluster, standby, "loaded");
   assert(present(share, "a share") > 0.9, `The share is ${share}`);
   assertEquals(await bufferedBlocks(standby), TABLE_BLOCKS);
 }
 
-async function assertWebUiShowsLoading(primary: PgNode, standby: PgNode): Promise<void> {
-  await using browser = await startBrowser();
-  const tab = await openWebUi(browser, primary);
-  await showView(tab, `node/${standby.id}`);
-  await tab.untilText(".view", /Hot pages in memory\s*\d+ %, loading/);
-  await showView(tab, "");
-  assertMatch(await planAction(tab, WEB_UI.switchoverButton), /may have cold caches/);
-  assertEquals(scriptErrors(tab), []);
+async function assertNotWarmed(cluster: PgCluster, standby: PgNode): Promise<void> {
+  assertEquals(await warmingOf(cluster, standby), null);
+  assertEquals(await bufferedBlocks(standby), 0);
+}
+
+function untilTableIsBuffered(standby: PgNode): Promise<void> {
+  return until(async () => assert(await bufferedBlocks(standby) >= TABLE_BLOCKS), {
+    what: `node ${standby.id} has loaded the hot set`,
+    timeoutMs: WARMING_TIMEOUT_MS,
+  });
 }
 
 function setRate(cluster: PgCluster, rate: string): Promise<string> {
   return runCtl(cluster, `config set postgresql.warming_max_rate=${rate}`);
 }
 
-testOnCluster("cache warming:", {}, [
-  ["is off by default, and once enabled skips a standby with the nofailover tag", async (cluster) => {
-    const { primary } = await cluster.settled();
-    const [first, second] = await cluster.standbys();
-    const [standby, excluded] = [present(first, "a standby"), present(second, "another standby")];
-    await runCtl(cluster, "database create shop");
-    await queryShop(primary, "create extension pg_buffercache", createTable("orders"), "vacuum freeze", "checkpoint");
+/** Runs a `pgraft ctl` command line of the documentation. */
+function runDocumented(cluster: PgCluster, command: string): Promise<string> {
+  return runCtl(cluster, command.replace("pgraft ctl ", ""));
+}
 
-    // After a restart, a standby replays from its last restartpoint.
-    for (const node of [standby, excluded]) {
-      await until(() => queryShop(node, "table orders limit 1"), { what: "the table is replayed" });
-      await node.query("checkpoint");
-      await completeMemberTask(cluster, node, "restart");
-    }
+/** Without the restartpoint, the standby would fill its buffers by replaying the table's WAL again. */
+async function restartWithEmptyBuffers(cluster: PgCluster, standby: PgNode): Promise<void> {
+  await standby.query("checkpoint");
+  await completeMemberTask(cluster, standby, "restart");
+}
 
-    await queryShop(primary, readRepeatedly("orders"));
-    await runCtl(cluster, `node tags ${excluded.id} nofailover=true`);
-    assertEquals([await warmingOf(cluster, standby), await bufferedBlocks(standby)], [null, 0]);
+/** Creates `orders`, which ends up hot on the primary, and in no standby's buffers. */
+async function createHotSet(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await runCtl(cluster, "database create shop");
+  await queryShop(primary, "create extension pg_buffercache", createTable("orders"), "vacuum freeze", "checkpoint");
+  for (const standby of await cluster.standbys()) {
+    await until(() => queryShop(standby, "table orders limit 1"), { what: "the table is replayed" });
+    await restartWithEmptyBuffers(cluster, standby);
+  }
+  await queryShop(primary, readRepeatedly("orders"));
+}
 
-    await runCtl(cluster, docBlock("docs/operate/cache-warming.md#warm").replace("pgraft ctl ", ""));
+/** Leaves warming on, and both standbys warm. */
+async function testEnabling(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const [standby, nofailoverStandby] = await cluster.standbys();
+  assert(standby && nofailoverStandby);
+  await runCtl(cluster, `node tags ${nofailoverStandby.id} nofailover=true`);
+
+  await step("is off by default", () => assertNotWarmed(cluster, standby));
+
+  await step("loads the hot set on a standby once it is enabled", async () => {
+    await runDocumented(cluster, docBlock("docs/operate/cache-warming.md#warm"));
+
     await assertWarm(cluster, standby);
-    assertEquals([await warmingOf(cluster, excluded), await bufferedBlocks(excluded)], [null, 0]);
-    assertEquals(await warmingOf(cluster, primary), null);
+  });
+
+  await step("skips a standby that may not become the primary", () => assertNotWarmed(cluster, nofailoverStandby));
+
+  await step("skips the primary", async () => assertEquals(await warmingOf(cluster, primary), null));
+
+  await step("shows at least 90 % in the status column WARM", async () => {
     assertMatch(await runCtl(cluster, "status"), /WARM\n(?:.*\n)*.*standby.* (?:9\d|100) %/);
+  });
+
+  await step("shows at least 0.9 in the standby's metrics", async () => {
     const { out } = await runMain(["ctl", "--api", ctlSocketOf(cluster, standby.id), "metrics"]);
+
     assertMatch(out, /^pgraft_postgresql_hot_set_ratio\S* (?:0\.9|1)/m);
+  });
 
-    await runCtl(cluster, `node tags ${excluded.id} nofailover=false`);
-    await assertWarm(cluster, excluded);
-  }],
+  await step("includes a standby once its nofailover tag is removed", async () => {
+    await runCtl(cluster, `node tags ${nofailoverStandby.id} nofailover=false`);
 
-  ["a rolling restart switches over only after the standbys have loaded the hot set", async (cluster) => {
+    await assertWarm(cluster, nofailoverStandby);
+  });
+}
+
+async function testRollingRestart(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  await step("delays the switchover of a rolling restart until the new primary is warm", async () => {
     await setRate(cluster, "2MB");
 
     const { code, err } = await tryCtl(cluster, "restart --all --yes");
+
     assertEquals(code, 0, err);
     assertMatch(err, /Warming.* \d+ %/);
     assertEquals(await bufferedBlocks((await cluster.settled()).primary), TABLE_BLOCKS);
-  }],
+  });
+}
 
-  ["a manual switchover to a cold standby warns, and does not wait for its loading", async (cluster) => {
-    const { primary } = await cluster.settled();
-    await queryShop(primary, readRepeatedly("orders"));
-    const target = present((await cluster.standbys())[0], "a standby");
+async function testColdStandby(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await queryShop(primary, readRepeatedly("orders"));
+  const standby = present((await cluster.standbys())[0], "a standby");
+  await setRate(cluster, "64kB");
 
-    // At this rate the restarted standby is still loading during the switchover.
-    await setRate(cluster, "64kB");
-    await completeMemberTask(cluster, target, "restart");
-    assertNotEquals((await warmingOf(cluster, target))?.state, "loaded");
-    await untilWarming(cluster, target, "loading");
-    await assertWebUiShowsLoading(primary, target);
+  await step("is no longer reported as loaded after a restart", async () => {
+    await completeMemberTask(cluster, standby, "restart");
 
-    const { code, err } = await tryCtl(cluster, `switchover ${target.id} --yes`);
+    assertNotEquals((await warmingOf(cluster, standby))?.state, "loaded");
+    await untilWarming(cluster, standby, "loading");
+  });
+
+  await testWebUi(step, primary, standby);
+
+  await step("is promoted by a manual switchover, with only a warning", async () => {
+    const { code, err } = await tryCtl(cluster, `switchover ${standby.id} --yes`);
+
     assertEquals(code, 0, err);
     assertMatch(err, /hot pages/);
-    assertEquals((await cluster.settled()).primary.id, target.id);
-  }, "chromium"],
+    assertEquals((await cluster.settled()).primary.id, standby.id);
+  });
+}
 
-  ["DDL succeeds while standbys are loading, and a crash of the primary loses no commit", async (cluster) => {
-    await setRate(cluster, "1MB");
-    await underLoad(cluster, async (fault) => {
-      const { primary } = fault.before;
-      const standbys = await cluster.standbys();
-      await runCtl(cluster, "database create scratch");
-      await runCtl(cluster, "database warm scratch");
-      await queryShop(primary, readRepeatedly("orders"), "checkpoint");
-      for (const standby of standbys) await completeMemberTask(cluster, standby, "restart");
-      for (const standby of standbys) await untilWarming(cluster, standby, "loading");
+async function testWebUi(step: OrderedStep, primary: PgNode, loadingStandby: PgNode): Promise<void> {
+  await using browser = await startBrowser();
+  const tab = await openWebUi(browser, primary);
 
-      // Lock, rewrite and drop what the standbys are loading.
-      for (let round = 0; round < CHURN_ROUNDS; round++) {
+  await step("is shown as loading in the web UI", async () => {
+    await showView(tab, `node/${loadingStandby.id}`);
+
+    await tab.untilText(".view", /Hot pages in memory\s*\d+ %, loading/);
+  });
+
+  await step("adds a warning to the web UI's plan for a switchover", async () => {
+    const overview = "";
+    await showView(tab, overview);
+
+    assertMatch(await planAction(tab, WEB_UI.switchoverButton), /may have cold caches/);
+  });
+
+  await step("causes no script error in the web UI", () => assertEquals(scriptErrors(tab), []));
+}
+
+/** Enables warming for a second database, `scratch`, and restarts both standbys so that they are loading. */
+async function startLoadingOnBothStandbys(cluster: PgCluster, primary: PgNode): Promise<void> {
+  const standbys = await cluster.standbys();
+  await runCtl(cluster, "database create scratch");
+  await runCtl(cluster, "database warm scratch");
+  await queryShop(primary, readRepeatedly("orders"), "checkpoint");
+  for (const standby of standbys) await completeMemberTask(cluster, standby, "restart");
+  for (const standby of standbys) await untilWarming(cluster, standby, "loading");
+}
+
+/** `underLoad()` keeps clients writing, and checks at the end that no acknowledged row is lost. */
+async function testDisturbedLoading(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
+  const step = orderedSteps(t);
+  await setRate(cluster, "1MB");
+
+  await underLoad(cluster, async (scenario) => {
+    const { primary } = scenario.before;
+    await startLoadingOnBothStandbys(cluster, primary);
+
+    await step("the table can be locked repeatedly", async () => {
+      for (let round = 0; round < LOCK_ROUNDS; round++) {
         await queryShop(primary, "begin; lock table orders; select pg_switch_wal(); select pg_sleep(0.2); commit");
       }
+    });
+
+    await step("tables can be rewritten, truncated and dropped", async () => {
       await queryShop(primary, "vacuum full orders", createTable("items"), "truncate items", "drop table items");
+    });
+
+    await step("a warmed database can be copied, renamed and dropped", async () => {
       await primary.query("create database copy template scratch", CHANGE_TIMEOUT_MS);
       await primary.query("alter database scratch rename to former");
       await primary.query("drop database former", CHANGE_TIMEOUT_MS);
+    });
 
+    await step("a crashed primary is replaced", async () => {
       await primary.kill();
-      await untilFailedOver(fault);
+
+      await untilFailedOver(scenario);
       primary.restart();
     });
+  });
+}
 
-    await setRate(cluster, "0");
-    const { primary } = await cluster.settled();
+/** Replaces `shop` with a copy of the same name, and makes the copy's table hot. */
+async function replaceShop(primary: PgNode): Promise<void> {
+  await primary.query("create database restored template shop", CHANGE_TIMEOUT_MS);
+  await primary.query("drop database shop", CHANGE_TIMEOUT_MS);
+  await primary.query("alter database restored rename to shop");
+  await queryShop(primary, readRepeatedly("orders"), "checkpoint");
+}
+
+async function untilCaughtUp(standby: PgNode, primary: PgNode): Promise<void> {
+  const [[lsn] = []] = (await primary.query("select pg_current_wal_lsn()")).rows;
+  await until(async () => (await standby.query(`select where pg_last_wal_replay_lsn() >= '${lsn}'`)).rows[0] ?? null, {
+    what: "the standby has caught up",
+  });
+}
+
+async function testChangingHotSet(step: OrderedStep, cluster: PgCluster): Promise<void> {
+  await setRate(cluster, UNLIMITED_RATE);
+  const { primary } = await cluster.settled();
+
+  await step("follows the hot set of a new primary", async () => {
     await queryShop(primary, readRepeatedly("orders"));
-    for (const standby of await cluster.standbys()) {
-      await until(async () => await bufferedBlocks(standby) >= TABLE_BLOCKS || null, {
-        what: `node ${standby.id} has loaded the new primary's hot set`,
+
+    for (const standby of await cluster.standbys()) await untilTableIsBuffered(standby);
+  });
+
+  // An earlier step has left this database.
+  await primary.query("drop database copy", CHANGE_TIMEOUT_MS);
+
+  await step("follows a database that is replaced under its name", async () => {
+    await replaceShop(primary);
+    const standby = present((await cluster.standbys())[0], "a standby");
+    await untilCaughtUp(standby, primary);
+
+    await restartWithEmptyBuffers(cluster, standby);
+
+    await untilTableIsBuffered(standby);
+  });
+}
+
+Deno.test("cache warming", (t) =>
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const step = orderedSteps(t);
+    await createHotSet(cluster);
+
+    await testEnabling(step, cluster);
+    await testRollingRestart(step, cluster);
+
+    const coldStandby = needing("of a standby that is still cold", "chromium");
+    const hasPassed = await t.step({ ...coldStandby, fn: (t) => testColdStandby(orderedSteps(t), cluster) });
+    assert(hasPassed || coldStandby.ignore);
+
+    assert(await t.step("loses no acknowledged row if it is disturbed:", (t) => testDisturbedLoading(t, cluster)));
+    await testChangingHotSet(step, cluster);
+
+    await step("is turned off by dropping the extension", async () => {
+      await runDocumented(cluster, docBlock("docs/operate/cache-warming.md#off"));
+
+      await until(async () => assert((await cluster.view()).members.every(({ warming }) => !warming)), {
+        what: "no node shows warming",
         timeoutMs: WARMING_TIMEOUT_MS,
       });
-    }
-  }],
-
-  ["a database that is replaced under its name is warmed again", async (cluster) => {
-    const { primary } = await cluster.settled();
-    await primary.query("drop database copy", CHANGE_TIMEOUT_MS);
-    await primary.query("create database restored template shop", CHANGE_TIMEOUT_MS);
-    await primary.query("drop database shop", CHANGE_TIMEOUT_MS);
-    await primary.query("alter database restored rename to shop");
-    await queryShop(primary, readRepeatedly("orders"), "checkpoint");
-
-    const standby = present((await cluster.standbys())[0], "a standby");
-    const [[lsn] = []] = (await primary.query("select pg_current_wal_lsn()")).rows;
-    await until(
-      async () => (await standby.query(`select where pg_last_wal_replay_lsn() >= '${lsn}'`)).rows[0] ?? null,
-      {
-        what: "the checkpoint is replayed",
-      },
-    );
-    await standby.query("checkpoint");
-    await completeMemberTask(cluster, standby, "restart");
-
-    await until(async () => await bufferedBlocks(standby) >= TABLE_BLOCKS || null, {
-      what: "the standby has loaded the new database's hot set",
-      timeoutMs: WARMING_TIMEOUT_MS,
     });
-  }],
+  }));
 
-  ["dropping the extension turns warming off", async (cluster) => {
-    await runCtl(cluster, docBlock("docs/operate/cache-warming.md#off").replace("pgraft ctl ", ""));
-    await until(async () => (await cluster.view()).members.every(({ warming }) => !warming) || null, {
-      what: "no node shows warming",
-      timeoutMs: WARMING_TIMEOUT_MS,
-    });
-  }],
-]);
+/** Creates a private PostgreSQL installation that lacks pg_buffercache, and returns its bin directory. */
+async function installWithoutBuffercache(root: string): Promise<string> {
+  await Deno.chmod(root, 0o755);
+  const binDir = await makeInstallation(root);
+  for (const path of await readdir(root, { recursive: true })) {
+    // Some folders are links into the system's installation, which must stay intact.
+    const isPrivate = (await Deno.realPath(join(root, path, ".."))).startsWith(root);
+    if (isPrivate && basename(path).startsWith("pg_buffercache")) await Deno.remove(join(root, path));
+  }
+  return binDir;
+}
 
-Deno.test("without pg_buffercache, the command names the package, and the cluster stays healthy", async () => {
-  const root = await Deno.makeTempDir({ prefix: "pgraft-installation-" });
-  try {
-    await Deno.chmod(root, 0o755);
-    const binDir = await makeInstallation(root);
-    for (const path of await readdir(root, { recursive: true })) {
-      const isOwnLink = await Deno.realPath(join(root, path, "..")).then((parent) => parent.startsWith(root));
-      if (isOwnLink && basename(path).startsWith("pg_buffercache")) await Deno.remove(join(root, path));
-    }
+Deno.test("enabling cache warming without pg_buffercache", (t) =>
+  withTempDirectory(async (root) => {
+    const flags = { ...LONG_TIMEOUT_FLAGS, "postgresql-bin-dir": await installWithoutBuffercache(root) };
 
-    await withPgCluster(
-      { size: 2, flags: { ...LONG_TIMEOUT_FLAGS, "postgresql-bin-dir": binDir } },
-      async (cluster) => {
+    await withPgCluster({ size: 2, flags }, async (cluster) => {
+      await t.step("fails with the name of the missing package", async () => {
         const { code, err } = await tryCtl(cluster, "database warm postgres");
+
         assertEquals(code, 1);
         assertStringIncludes(err, "postgresql-contrib");
+      });
+
+      await t.step("leaves the cluster writable", async () => {
         assertEquals((await cluster.view()).service?.writable, true);
-      },
-    );
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
-});
+      });
+    });
+  }));
