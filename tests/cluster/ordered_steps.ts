@@ -5,19 +5,7 @@
  */
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "../kits/postgres/mod.ts";
 import { type FaultUnderLoad, underLoad } from "../kits/postgres/scenario_kit.ts";
-
-/** Runs a step and returns its result. A failure ends the test, because later steps would start from a broken state. */
-export type Step = <T>(name: string, run: () => T | Promise<T>) => Promise<T>;
-
-/** Returns the function that runs the steps of a test. */
-export function orderedSteps(t: Deno.TestContext): Step {
-  return async <T>(name: string, run: () => T | Promise<T>): Promise<T> => {
-    const result = Promise.withResolvers<T>();
-    const hasPassed = await t.step(name, async () => result.resolve(await run()));
-    if (!hasPassed) throw new Error(`Not tried: what follows "${name}"`);
-    return await result.promise;
-  };
-}
+import { orderedSteps, type Step } from "../kits/steps.ts";
 
 /** Defines a test with steps on a new cluster. */
 export function testSteps(

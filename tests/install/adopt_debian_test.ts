@@ -16,6 +16,7 @@ import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
 import { type Ledger, LEDGER_TABLE, startLedger } from "../kits/postgres/mod.ts";
 import { openTestSession, type TestSession } from "../kits/postgres/session_kit.ts";
+import { step } from "../kits/steps.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { installSshUser } from "./patroni_machines.ts";
 import { bootThreeMachines, runOnMachine as sh } from "./systemd_machines.ts";
@@ -44,11 +45,6 @@ interface Fixture {
   readonly third: TestContainer;
   /** The major version of the installed PostgreSQL. */
   readonly major: number;
-}
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
 }
 
 function guide(reference: string, replacements: Readonly<Record<string, string>> = {}): string {

@@ -11,6 +11,7 @@ import { assertEquals, assertMatch, assertNotMatch, assertRejects, assertStringI
 import { containerTest } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
+import { step } from "../kits/steps.ts";
 import { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kubernetes.ts";
 
 const TIMEOUT_MS = 120_000;
@@ -23,11 +24,6 @@ interface Pod {
   readonly metadata: { readonly name: string; readonly labels: Record<string, string>; readonly annotations?: unknown };
   readonly spec: { readonly nodeName?: string; readonly priorityClassName?: string };
   readonly status: { readonly conditions?: readonly { readonly message?: string }[] };
-}
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
 }
 
 /** Returns the zone of a pod's machine, or why it has none. */

@@ -24,6 +24,7 @@ import { CHANGE_TIMEOUT_MS, LONG_TIMEOUT_FLAGS } from "../kits/postgres/scenario
 import { connectPostgres, trustAuthority } from "../kits/postgres/wire.ts";
 import { needing } from "../kits/programs.ts";
 import { serveDns } from "../kits/base/dns.ts";
+import { step } from "../kits/steps.ts";
 import { AGENT } from "../wording/patterns/agent.ts";
 
 const NAME_SERVER = "127.59.53.1";
@@ -44,11 +45,6 @@ const OUTAGES: Record<string, StartNameServer> = {
     return { [Symbol.asyncDispose]: () => new Promise((resolve) => socket.close(resolve)) };
   },
 };
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
-}
 
 /** The name server at `NAME_SERVER`, whose behavior can be replaced. */
 class NameServer implements AsyncDisposable {

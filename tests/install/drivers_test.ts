@@ -18,6 +18,7 @@ import { docBlock } from "../kits/docs/mod.ts";
 import { canMakeNetworks } from "../kits/nodes/mod.ts";
 import { needing } from "../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../kits/repository.ts";
+import { step } from "../kits/steps.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 
 const JARS = ["postgresql", "HikariCP", "slf4j-api", "slf4j-nop"].map((name) => `/usr/share/java/${name}.jar`);
@@ -52,11 +53,6 @@ interface Site {
   readonly prelude: string;
   /** The names of the clients that are writing. */
   readonly clients: string[];
-}
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
 }
 
 /** Reads a driver's URL or settings from the table. */

@@ -28,9 +28,10 @@ import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
+import { step } from "../../kits/steps.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { ClonedMachine } from "./cloned_machine.ts";
-import { EXIT_FAILURE, firstStandby, NO_SCHEDULED_VERIFY, queryPreview, restorableArchiveId, step } from "./support.ts";
+import { EXIT_FAILURE, firstStandby, NO_SCHEDULED_VERIFY, queryPreview, restorableArchiveId } from "./support.ts";
 
 /** The programs that isolate a clone. */
 const CLONE_PROGRAMS = ["unshare", "ip"];

@@ -17,10 +17,11 @@ import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, createTestRepository, type TestRepository } from "../../kits/postgres/backup_kit.ts";
 import { findProgram, needing } from "../../kits/programs.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
+import { step } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { RESTORE } from "../../wording/patterns/restore.ts";
 import { followBackupGuide } from "./guide.ts";
-import { EXIT_FAILURE, step } from "./support.ts";
+import { EXIT_FAILURE } from "./support.ts";
 import { installProgram, runWithoutNode } from "./without_node.ts";
 
 function ctl(shell: InitShell, machine: InitMachine, args: string): Promise<string> {

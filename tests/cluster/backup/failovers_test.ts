@@ -27,7 +27,8 @@ import {
 import { type Ledger, type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
-import { NO_SCHEDULED_VERIFY, step } from "./support.ts";
+import { step } from "../../kits/steps.ts";
+import { NO_SCHEDULED_VERIFY } from "./support.ts";
 
 /** Twenty rounds cover each fault with the repository both available and blocked. A round takes some seconds. */
 const FAILOVERS = Number(Deno.env.get("FAILOVERS") ?? 20);

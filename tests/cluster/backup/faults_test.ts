@@ -27,15 +27,9 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import {
-  createNodeDirectory,
-  FIRST_PART,
-  NO_SCHEDULED_VERIFY,
-  queryPreview,
-  restorableArchiveId,
-  step,
-} from "./support.ts";
+import { createNodeDirectory, FIRST_PART, NO_SCHEDULED_VERIFY, queryPreview, restorableArchiveId } from "./support.ts";
 
 const SEGMENT_BYTES = 16 * 1024 * 1024;
 /** The limit is ten WAL segments. */

@@ -28,8 +28,9 @@ import {
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { firstStandby, NO_SCHEDULED_VERIFY, queryPreview, step, untilArchiveStarts } from "./support.ts";
+import { firstStandby, NO_SCHEDULED_VERIFY, queryPreview, untilArchiveStarts } from "./support.ts";
 
 const WITNESS_ID = 3;
 const REPOSITORY_MB = 96;

@@ -28,9 +28,10 @@ import {
 import { ctlSocketOf, runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask } from "../../kits/postgres/scenario_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { firstStandby, killAtOnce, NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
+import { firstStandby, killAtOnce, NO_SCHEDULED_VERIFY, restorableArchiveId } from "./support.ts";
 
 /** Kills all nodes but the survivor, and returns the `recover` command that names them as lost. */
 async function loseAllBut(cluster: PgCluster, survivor: PgNode): Promise<string> {

@@ -12,8 +12,8 @@ import { saveDocOutput } from "../../kits/doc_output.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS } from "../../kits/postgres/backup_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { step } from "./support.ts";
 
 /** Scripts use the guide's paths and names. An installation either has those, or substitutes its own. */
 export interface GuideSetup {

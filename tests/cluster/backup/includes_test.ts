@@ -7,7 +7,8 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { createTestRepository, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { NO_SCHEDULED_VERIFY, step, withRestoreOutput } from "./support.ts";
+import { step } from "../../kits/steps.ts";
+import { NO_SCHEDULED_VERIFY, withRestoreOutput } from "./support.ts";
 
 /** Makes the primary's postgresql.conf include `memory.conf` from a directory that is deleted with the cluster. */
 async function includeExternalFiles(cluster: PgCluster): Promise<void> {

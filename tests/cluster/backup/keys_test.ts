@@ -36,15 +36,8 @@ import { type ForgedKind, forgeObject, untilKeys } from "../../kits/postgres/for
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
-import {
-  EXIT_FAILURE,
-  FIRST_PART,
-  firstStandby,
-  killAtOnce,
-  NO_SCHEDULED_VERIFY,
-  queryPreview,
-  step,
-} from "./support.ts";
+import { step } from "../../kits/steps.ts";
+import { EXIT_FAILURE, FIRST_PART, firstStandby, killAtOnce, NO_SCHEDULED_VERIFY, queryPreview } from "./support.ts";
 
 const UNKNOWN_KEY = /unknown key \w+, so it may be forged/;
 const RETIRED_KEY = /uses the retired key/;

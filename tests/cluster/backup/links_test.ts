@@ -18,7 +18,8 @@ import {
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { runTool } from "../../kits/programs.ts";
-import { createNodeDirectory, FIRST_PART, NO_SCHEDULED_VERIFY, step } from "./support.ts";
+import { step } from "../../kits/steps.ts";
+import { createNodeDirectory, FIRST_PART, NO_SCHEDULED_VERIFY } from "./support.ts";
 
 const TIMEOUT_FLAG = `-t ${BACKUP_WAIT_MS / 1000}`;
 

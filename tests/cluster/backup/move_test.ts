@@ -29,6 +29,7 @@ import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
+import { step } from "../../kits/steps.ts";
 import { REPOSITORY } from "../../wording/patterns/repository.ts";
 import {
   createNodeDirectory,
@@ -36,7 +37,6 @@ import {
   NO_SCHEDULED_VERIFY,
   queryPreview,
   restorableArchiveId,
-  step,
 } from "./support.ts";
 
 const ARCHIVE_HAS_MOVED = /stopped writing to this archive .*--allow-short/;

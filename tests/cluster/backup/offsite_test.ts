@@ -28,8 +28,9 @@ import { type Ledger, type PgCluster, startLedger, withPgCluster } from "../../k
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { connectPostgres, type WireConnection } from "../../kits/postgres/wire.ts";
 import { needing } from "../../kits/programs.ts";
+import { step } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { createNodeDirectory, NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
+import { createNodeDirectory, NO_SCHEDULED_VERIFY, restorableArchiveId } from "./support.ts";
 
 /** A date is truncated to the millisecond, and the ledger's clock is read separately. */
 const CLOCK_SLACK_MS = 5;

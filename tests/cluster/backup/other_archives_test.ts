@@ -20,10 +20,11 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { RESTORE_PLAN } from "../../wording/patterns/restore_plan.ts";
-import { EXIT_FAILURE, NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
+import { EXIT_FAILURE, NO_SCHEDULED_VERIFY, restorableArchiveId } from "./support.ts";
 
 const UNKNOWN_ARCHIVE_FINDING = /backup_unknown_archive/;
 /** An audit is when a cluster looks through the repository, and so notices other archives. */

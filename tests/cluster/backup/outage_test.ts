@@ -25,8 +25,9 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type S3Server, startS3Server, writeS3Credentials } from "../../kits/s3/mod.ts";
+import { step } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { createNodeDirectory, EXIT_FAILURE, NO_SCHEDULED_VERIFY, step, untilArchiveStarts } from "./support.ts";
+import { createNodeDirectory, EXIT_FAILURE, NO_SCHEDULED_VERIFY, untilArchiveStarts } from "./support.ts";
 
 const UNPACKING = /Unpacking/;
 const WAITING_FOR_REPOSITORY = /Waiting up to 15 minutes for the backup repository/;

@@ -34,8 +34,9 @@ import {
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 import { checkStoreContract, createSkippingClock, randomObject } from "../../kits/server/store/mod.ts";
+import { step } from "../../kits/steps.ts";
 import { REPOSITORY } from "../../wording/patterns/repository.ts";
-import { NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
+import { NO_SCHEDULED_VERIFY, restorableArchiveId } from "./support.ts";
 
 const MB = 1024 * 1024;
 const NEVER_ABORTED = new AbortController().signal;

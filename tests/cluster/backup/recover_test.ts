@@ -24,6 +24,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { ctlSocketOf } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { step } from "../../kits/steps.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
 import {
   EXIT_FAILURE,
@@ -32,7 +33,6 @@ import {
   NO_SCHEDULED_VERIFY,
   queryPreview,
   restorableArchiveId,
-  step,
 } from "./support.ts";
 
 const AHEAD_OF_SURVIVOR = /contains commits up to .*(is ahead of|unknown to).*pgraft restore.*--skip-archive/s;

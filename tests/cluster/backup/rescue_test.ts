@@ -25,8 +25,9 @@ import {
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import type { WireConnection } from "../../kits/postgres/wire.ts";
+import { step } from "../../kits/steps.ts";
 import { RESTORE } from "../../wording/patterns/restore.ts";
-import { EXIT_FAILURE, NO_SCHEDULED_VERIFY, step } from "./support.ts";
+import { EXIT_FAILURE, NO_SCHEDULED_VERIFY } from "./support.ts";
 
 /** A table name that needs every kind of quoting. */
 const ODD_TABLE = `"Odd ""Schema"""."Größe.*'\\ x"`;

@@ -26,7 +26,8 @@ import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { type S3Server, startS3Server } from "../../kits/s3/mod.ts";
-import { NO_SCHEDULED_VERIFY, queryPreview, step, untilArchiveStarts } from "./support.ts";
+import { step } from "../../kits/steps.ts";
+import { NO_SCHEDULED_VERIFY, queryPreview, untilArchiveStarts } from "./support.ts";
 
 type Flags = Readonly<Record<string, string>>;
 

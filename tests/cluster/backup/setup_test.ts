@@ -28,8 +28,9 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
+import { step } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { NO_SCHEDULED_VERIFY, restorableArchiveId, step } from "./support.ts";
+import { NO_SCHEDULED_VERIFY, restorableArchiveId } from "./support.ts";
 
 /** Reads the repository with what the node's machine knows, and restores nothing. */
 const LOCAL_DRY_RUN = "pgraft ctl backup restore --time latest --dry-run";

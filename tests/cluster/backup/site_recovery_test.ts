@@ -28,8 +28,9 @@ import {
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { step } from "../../kits/steps.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
-import { EXIT_FAILURE, killAtOnce, NO_SCHEDULED_VERIFY, step } from "./support.ts";
+import { EXIT_FAILURE, killAtOnce, NO_SCHEDULED_VERIFY } from "./support.ts";
 
 const HAS_QUORUM = /still has a quorum/;
 

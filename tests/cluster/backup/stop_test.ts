@@ -19,7 +19,8 @@ import { type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 import { bucketFlags, startS3Server } from "../../kits/s3/mod.ts";
-import { NO_SCHEDULED_VERIFY, queryPreview, step } from "./support.ts";
+import { step } from "../../kits/steps.ts";
+import { NO_SCHEDULED_VERIFY, queryPreview } from "./support.ts";
 
 const RARE_UPLOADS = { ...NO_SCHEDULED_VERIFY, "backup-upload-interval": "10min" };
 const S3_HANG_MS = 30_000;

@@ -8,7 +8,8 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { createTestRepository, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { sourceAt, untilTrue } from "../../kits/postgres/subscriber_kit.ts";
-import { NO_SCHEDULED_VERIFY, step, withRestoreOutput } from "./support.ts";
+import { step } from "../../kits/steps.ts";
+import { NO_SCHEDULED_VERIFY, withRestoreOutput } from "./support.ts";
 import { installProgram, runWithoutNode } from "./without_node.ts";
 
 const CREATE_ORDERS = "create table orders (id int primary key)";

@@ -19,14 +19,6 @@ export const EXIT_FAILURE = 1;
 /** A base backup is stored as numbered parts. This is the name of the first. */
 export const FIRST_PART = "00000000";
 
-/** Like `t.step()`, but returns the step's result, and ends the test if it fails: later steps build on earlier ones. */
-export async function step<T>(t: Deno.TestContext, name: string, run: () => T | Promise<T>): Promise<T> {
-  const results: T[] = [];
-  const isOk = await t.step(name, async () => void results.push(await run()));
-  if (!isOk) throw new Error(`Not tried: what follows "${name}"`);
-  return results[0] as T;
-}
-
 export async function firstStandby(cluster: PgCluster): Promise<PgNode> {
   return present((await cluster.standbys())[0], "a standby");
 }

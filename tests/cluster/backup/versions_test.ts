@@ -8,8 +8,9 @@
 import { BACKUP_WAIT_MS, createTestRepository, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server, writeS3Credentials } from "../../kits/s3/mod.ts";
+import { step } from "../../kits/steps.ts";
 import { losesTheSite, makesIncrementalBackup, restoresAlone } from "./steps.ts";
-import { NO_SCHEDULED_VERIFY, step } from "./support.ts";
+import { NO_SCHEDULED_VERIFY } from "./support.ts";
 
 const POSTGRES_MAJORS = [16, 17, 18, 19];
 /** After its outage, S3 mishandles a random third of this many requests. */

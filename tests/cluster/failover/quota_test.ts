@@ -15,7 +15,7 @@ import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import { checkLedger, type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertLedgerIntact } from "../../kits/postgres/scenario_kit.ts";
-import { orderedSteps } from "../ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { Pods, startBusyClients } from "./pods.ts";
 
 const THROTTLED_CORES = 0.15;

@@ -10,7 +10,7 @@
  */
 import { assert, assertEquals, assertGreaterOrEqual, assertMatch, assertNotEquals, assertNotMatch } from "@std/assert";
 import { configuredLimits, readControl } from "../../../pg/instance/mod.ts";
-import { orderedSteps } from "../ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { speaksSql } from "../sql/majors.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";

@@ -39,10 +39,10 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgClusterOptions, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram, runTool, tryTool } from "../../kits/programs.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { StandDisk } from "../../stand/machine.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import { INSTANCE } from "../../wording/patterns/instance.ts";
-import { orderedSteps, type Step } from "../ordered_steps.ts";
 import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
 
 const CLONE_ENDED = /code=clone_completed|code=operation_failed operation=clone/;

@@ -33,8 +33,9 @@ import {
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { INSTANCE } from "../../wording/patterns/instance.ts";
-import { orderedSteps, type Step, testSteps, testStepsUnderLoad } from "../ordered_steps.ts";
+import { testSteps, testStepsUnderLoad } from "../ordered_steps.ts";
 import { PortProxies } from "./port_proxies.ts";
 
 const NODE_LOSS_TOLERATED = /Survives the loss of one node/;

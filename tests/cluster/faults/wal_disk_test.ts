@@ -25,8 +25,8 @@ import { bothStandbys } from "../../kits/postgres/fault_test_kit.ts";
 import { type PgCluster, type PgClusterOptions, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { runTool } from "../../kits/programs.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { orderedSteps } from "../ordered_steps.ts";
 
 const DISK_MB = 512;
 const testWithMounts = CAN_MOUNT ? Deno.test : Deno.test.ignore;

@@ -22,7 +22,7 @@ import {
   untilSlotCopied,
   withSubscriber,
 } from "../../kits/postgres/subscriber_kit.ts";
-import { orderedSteps } from "../ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 const CHANGES = Number(Deno.env.get("LOGICAL_CHANGES") ?? 100);
 const MAJOR = Number(Deno.env.get("LOGICAL_MAJOR") ?? 18);

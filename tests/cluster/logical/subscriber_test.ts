@@ -25,7 +25,7 @@ import {
   untilTrue,
   withSubscriber,
 } from "../../kits/postgres/subscriber_kit.ts";
-import { orderedSteps } from "../ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 /** The first version of PostgreSQL that synchronizes logical slots to standbys. */
 const MAJOR = 17;

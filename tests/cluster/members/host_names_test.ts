@@ -9,7 +9,7 @@
 import { assertEquals } from "@std/assert";
 import { MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
-import { orderedSteps } from "../ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 const START = "systemctl enable --now pgraft";
 

@@ -10,7 +10,7 @@ import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { parseHostPort, present, writeAll } from "../../../base/mod.ts";
 import { type ClusterNode, type NodeCluster, okValue, withCluster } from "../../kits/nodes/mod.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 /** How long to wait for a server to respond or disconnect. */
 const RESPONSE_TIMEOUT_MS = 2000;

@@ -8,7 +8,7 @@ import { assert, assertEquals } from "@std/assert";
 import { canSetClocks, type Clocks, withClocks } from "../../kits/nodes/clock_kit.ts";
 import { type ClusterNode, type NodeCluster, okValue, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus } from "../../kits/nodes/node_kit.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 const DAY_MS = 86_400_000;
 const WRITES_PER_NODE = 3;

@@ -21,8 +21,8 @@ import {
   withCluster,
 } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, logOf, untilLogged, untilWritable } from "../../kits/nodes/node_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
-import { step } from "./steps.ts";
 
 const EXIT_INTERRUPTED = 130;
 

@@ -8,7 +8,7 @@ import { assertEquals, assertNotEquals } from "@std/assert";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilWritable } from "../../kits/nodes/node_kit.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 const DISK_SIZE_MB = 64;
 

@@ -20,7 +20,7 @@ import {
   withCluster,
 } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/nodes/node_kit.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 const EXIT_INTERRUPTED = 130;
 

@@ -24,9 +24,9 @@ import {
 } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, unreadyReason, untilLogged } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 import { RECOVER } from "../../wording/patterns/recover.ts";
-import { step } from "./steps.ts";
 
 const EXIT_FAILURE = 1;
 const EXIT_INVALID_CONFIGURATION = 2;

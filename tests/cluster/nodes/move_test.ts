@@ -8,7 +8,7 @@ import { assertEquals } from "@std/assert";
 import { freePort } from "../../kits/base/ports.ts";
 import { type ClusterNode, type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 /** Raft addresses by node ID. */
 type Addresses = ReadonlyMap<number, string>;

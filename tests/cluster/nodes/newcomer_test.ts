@@ -11,7 +11,7 @@ import { freePort } from "../../kits/base/ports.ts";
 import { canSetClocks, type Clocks, withClocks } from "../../kits/nodes/clock_kit.ts";
 import { type NodeCluster, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilLogged } from "../../kits/nodes/node_kit.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 const NAME_TAKEN = /Node name node1 is already used by node 1\. Set a different name/;
 const CLOCK_AHEAD = /clock is \S+ ahead of that of node ?1\. Run/;

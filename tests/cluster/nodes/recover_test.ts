@@ -10,8 +10,8 @@ import type { ClusterJson } from "../../../server/status/schemas.ts";
 import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, untilLogged } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
-import { step } from "./steps.ts";
 
 const ANY_SECRET = /[0-9a-f]{32}/;
 /** What a node reports as the leader's ID while it knows none. */

@@ -23,8 +23,8 @@ import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers, getStatus, untilLogged } from "../../kits/nodes/node_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
-import { step } from "./steps.ts";
 
 const REQUEST_TIMEOUT_MS = 5000;
 

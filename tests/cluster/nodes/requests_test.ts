@@ -20,9 +20,9 @@ import {
   withCluster,
 } from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { MEMBERS } from "../../wording/patterns/members.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
-import { step } from "./steps.ts";
 
 /** An incarnation is a number, normally random, that identifies a member's data directory. */
 const INCARNATION = 4_711;

@@ -8,8 +8,8 @@ import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { type ClusterNode, type ClusterOptions, until, withCluster } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/nodes/node_kit.ts";
+import { step } from "../../kits/steps.ts";
 import { SERVE } from "../../wording/patterns/serve.ts";
-import { step } from "./steps.ts";
 
 const RELOADED_UNCHANGED = /code=config_reloaded changes=0/;
 

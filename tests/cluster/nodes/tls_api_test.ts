@@ -19,7 +19,7 @@ import {
 } from "../../kits/certificates/mod.ts";
 import { chownToNodeUser, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 import { tryTool } from "../../kits/programs.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 const FIRST_TOKEN = "an-old-token-of-some-length";
 const SECOND_TOKEN = "a-new-token-of-some-length";

@@ -8,7 +8,7 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
 import { okValue, until, withCluster } from "../../kits/nodes/mod.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 /** Empty paths turn TLS off. */
 const NO_TLS = { cert: "", key: "", ca: "" };

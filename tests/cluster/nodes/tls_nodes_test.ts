@@ -26,7 +26,7 @@ import {
   withCluster,
 } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/nodes/node_kit.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 /** Returns the files that `issue("node1")` and so on write into `directory`. */
 function filesOf(directory: string, id: number): CertificateFiles {

@@ -11,7 +11,7 @@ import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { type ClusterNode, NodeClient, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/nodes/node_kit.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 const OK = 200;
 const UNAUTHORIZED = 401;

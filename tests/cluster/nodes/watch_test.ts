@@ -10,7 +10,7 @@ import { assert, assertEquals, assertGreater, assertGreaterOrEqual } from "@std/
 import { setTimeout as delay } from "node:timers/promises";
 import { present } from "../../../base/mod.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 const KEY_COUNT = 7;
 const RECONNECT_PAUSE_MS = 20;

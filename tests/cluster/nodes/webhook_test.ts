@@ -14,7 +14,7 @@ import { freePort } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { type ManagedProcess, until } from "../../kits/nodes/mod.ts";
-import { step } from "./steps.ts";
+import { step } from "../../kits/steps.ts";
 
 /** The part of the webhook's URL that must stay secret. */
 const URL_KEY = "hidden-key";

@@ -12,7 +12,7 @@ import type { SessionJson } from "../../../server/health/schemas.ts";
 import { type CliResult, runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { authorityFileOf, type PgNode, type WireConnection } from "../../kits/postgres/mod.ts";
-import { step } from "../nodes/steps.ts";
+import { step } from "../../kits/steps.ts";
 import {
   assertFits80Columns,
   ctlJson,

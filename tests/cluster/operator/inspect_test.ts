@@ -23,7 +23,7 @@ import { untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
-import { step } from "../nodes/steps.ts";
+import { step } from "../../kits/steps.ts";
 import {
   assertFits80Columns,
   ctlJson,

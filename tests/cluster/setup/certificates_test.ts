@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { orderedSteps } from "./ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 const EXIT_FAILURE = 1;
 const WITHOUT_POSTGRES = "--postgresql-managed false";

@@ -11,7 +11,7 @@ import { type ManagedProcess, startProcess, until } from "../../kits/nodes/mod.t
 import { commandLineOf, processesNaming } from "../../kits/postgres/mod.ts";
 import { hasProgram } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { orderedSteps } from "./ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 const DEMO_COMMAND = [Deno.execPath(), "run", "-A", join(REPOSITORY_ROOT, "main.ts"), "demo"];
 const WAIT_MS = 60_000;

@@ -10,7 +10,7 @@ import { withTempDirectory } from "../../kits/base/directory.ts";
 import { chownToNodeUser, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
-import { orderedSteps } from "./ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 const WITHOUT_WAITING = { isHandWritten: true, settle: false };
 const FIRST_EPOCH = 1;

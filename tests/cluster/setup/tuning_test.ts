@@ -9,9 +9,9 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
-import { orderedSteps } from "./ordered_steps.ts";
 
 const EXIT_FAILURE = 1;
 const NOTHING_TO_CHANGE = /work_mem = 32MB was set manually.*\nThere is nothing to change/;

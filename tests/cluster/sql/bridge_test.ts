@@ -10,7 +10,7 @@ import type { PgNode } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { assertFails, rowsOf, sqlValue, withSqlCluster } from "../../kits/postgres/sql_kit.ts";
 import { connectPostgres, TEST_PASSWORD, type WireConnection, WireError } from "../../kits/postgres/wire.ts";
-import { orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { SQLSTATE } from "./outcomes.ts";
 
 /** `pgraft_kv_put('key', 'forged')`, as the bridge expects it: JSON in hexadecimal. */

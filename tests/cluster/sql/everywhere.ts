@@ -5,7 +5,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../../pg/sql/mod.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { leaderAndOther, rowsOf, sqlValue } from "../../kits/postgres/sql_kit.ts";
-import type { OrderedStep } from "../setup/ordered_steps.ts";
+import type { Step } from "../../kits/steps.ts";
 import { sqlStateOf } from "./outcomes.ts";
 
 /** Valid arguments that do not disturb other steps, by function name. */
@@ -42,7 +42,7 @@ export const HARMLESS_FUNCTIONS = SQL_FUNCTIONS.filter(({ name, implementation, 
 });
 
 /** Expects an empty log, and leaves the key-value store empty. */
-export async function testEveryNode(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testEveryNode(step: Step, cluster: PgCluster): Promise<void> {
   const { leader, other: follower } = await leaderAndOther(cluster);
   await rowsOf(leader, "select pgraft_append_log('first')");
   await rowsOf(leader, "select pgraft_kv_put('key', 'value')");

@@ -9,7 +9,7 @@ import { bridgePort } from "../../../pg/sql/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { assertFails, sqlValue } from "../../kits/postgres/sql_kit.ts";
-import type { OrderedStep } from "../setup/ordered_steps.ts";
+import type { Step } from "../../kits/steps.ts";
 import { SQLSTATE } from "./outcomes.ts";
 
 /** How the fake agent treats calls. */
@@ -120,7 +120,7 @@ async function assertLoginTimesOut(node: PgNode): Promise<void> {
 }
 
 /** Freezes a standby's agent, and thaws it again. */
-export async function testFrozenAgent(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testFrozenAgent(step: Step, cluster: PgCluster): Promise<void> {
   await step("a call to a frozen agent times out", async () => {
     const standby = present((await cluster.standbys())[0], "a standby");
     using cleanup = new DisposableStack();
@@ -132,7 +132,7 @@ export async function testFrozenAgent(step: OrderedStep, cluster: PgCluster): Pr
 }
 
 /** Kills a standby's agent. The last step restarts it. */
-export async function testFailingAgent(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testFailingAgent(step: Step, cluster: PgCluster): Promise<void> {
   const node = present((await cluster.standbys())[0], "a standby");
   await node.killAgent();
 

@@ -18,7 +18,7 @@ import {
   sqlValue,
   withSqlCluster,
 } from "../../kits/postgres/sql_kit.ts";
-import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { testEveryNode } from "./everywhere.ts";
 import { testFailingAgent, testFrozenAgent } from "./fake_agent.ts";
 import { testLeadership, testMembership, testStop, testViews, testWatchers } from "./group.ts";
@@ -36,7 +36,7 @@ async function printPlainScript(): Promise<string> {
 }
 
 /** The default database has the extension, and the database `plain` gets the script. */
-async function testPlainScript(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testPlainScript(step: Step, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await rowsOf(primary, "create database plain");
   const inPlain = { database: "plain" };
@@ -63,7 +63,7 @@ async function testPlainScript(step: OrderedStep, cluster: PgCluster): Promise<v
   });
 }
 
-async function testSignatures(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testSignatures(step: Step, cluster: PgCluster): Promise<void> {
   const node = cluster.node(1);
 
   for (const schema of ["pgraft", "public"]) {
@@ -102,7 +102,7 @@ async function testSignatures(step: OrderedStep, cluster: PgCluster): Promise<vo
   });
 }
 
-async function testKeyArguments(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testKeyArguments(step: Step, cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const select = (call: string): Promise<string | null> => sqlValue(leader, `select ${call}`);
 
@@ -136,7 +136,7 @@ async function testKeyArguments(step: OrderedStep, cluster: PgCluster): Promise<
 }
 
 /** The members have the IDs 1 to 3, so 5 is free. Nothing listens on port 1, or on 127.0.0.5. */
-async function testInvalidArguments(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testInvalidArguments(step: Step, cluster: PgCluster): Promise<void> {
   const { leader, other: member } = await leaderAndOther(cluster);
   const assertCallsFail = async (sqlState: string, calls: readonly string[]): Promise<void> => {
     for (const call of calls) await assertFails(leader, `select ${call}`, sqlState);
@@ -210,7 +210,7 @@ async function testInvalidArguments(step: OrderedStep, cluster: PgCluster): Prom
 }
 
 /** The default database is in UTF-8. */
-async function testEncodings(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testEncodings(step: Step, cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const { primary } = await cluster.settled();
   await rowsOf(primary, "create database latin template template0 encoding 'LATIN1' locale 'C'");
@@ -239,7 +239,7 @@ async function documentedFunction(name: string): Promise<string> {
 }
 
 /** Leaves a standby as the Raft leader. */
-async function testDocumentedExamples(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testDocumentedExamples(step: Step, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await rowsOf(primary, await documentedFunction("set_value"));
   await rowsOf(primary, await documentedFunction("update_config"));
@@ -265,7 +265,7 @@ async function testDocumentedExamples(step: OrderedStep, cluster: PgCluster): Pr
   });
 }
 
-async function testLogListing(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testLogListing(step: Step, cluster: PgCluster): Promise<void> {
   const { other: follower } = await leaderAndOther(cluster);
   // The role watcher has only read access, and must not see the values of keys.
   const listEntries = async (): Promise<{ index: number; data: string | null }[]> =>
@@ -301,7 +301,7 @@ async function testLogListing(step: OrderedStep, cluster: PgCluster): Promise<vo
   });
 }
 
-async function testConcurrentCallers(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testConcurrentCallers(step: Step, cluster: PgCluster): Promise<void> {
   const CALLERS = 40;
   // PostgreSQL alone takes seconds to let so many in where a process is slow to fork.
   const timeoutMs = 30_000;

@@ -8,7 +8,7 @@ import { allocatePorts } from "../../kits/base/ports.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { leaderAndOther, rowsOf, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
-import type { OrderedStep } from "../setup/ordered_steps.ts";
+import type { Step } from "../../kits/steps.ts";
 import { SQLSTATE, untilSqlValue } from "./outcomes.ts";
 
 /** Long enough for a call that waits for a membership change or a switchover. */
@@ -22,7 +22,7 @@ async function onlyRow(node: PgNode, sql: string): Promise<Record<string, unknow
 }
 
 /** Checks that the views match a healthy cluster. */
-export async function testViews(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testViews(step: Step, cluster: PgCluster): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   const { leader, other: follower } = await leaderAndOther(cluster);
 
@@ -93,7 +93,7 @@ export async function testViews(step: OrderedStep, cluster: PgCluster): Promise<
 }
 
 /** A watcher is an HTTP client that follows the changes of keys. */
-export async function testWatchers(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testWatchers(step: Step, cluster: PgCluster): Promise<void> {
   const { leader, other: follower } = await leaderAndOther(cluster);
   const countWatchers = "select count(*) from pgraft.watch_status";
 
@@ -122,7 +122,7 @@ export async function testWatchers(step: OrderedStep, cluster: PgCluster): Promi
 }
 
 /** Adds a fourth member, and removes it again. */
-export async function testMembership(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testMembership(step: Step, cluster: PgCluster): Promise<void> {
   const { leader, other: follower } = await leaderAndOther(cluster);
   const countMembers = "select count(*) from pgraft.member_list";
   // A new node tries its peers in order. The first never responds, so that it does not join before it is added.
@@ -164,7 +164,7 @@ async function assertBlockedReplay(cluster: PgCluster, caller: PgNode, sqlState:
 }
 
 /** Changes the Raft leader once, and the primary twice. */
-export async function testLeadership(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testLeadership(step: Step, cluster: PgCluster): Promise<void> {
   await step("pgraft_force_election() makes the caller's node the Raft leader", async () => {
     const { other: follower } = await leaderAndOther(cluster);
 
@@ -200,7 +200,7 @@ export async function testLeadership(step: OrderedStep, cluster: PgCluster): Pro
 }
 
 /** Stops a standby's agent, and starts it again. */
-export async function testStop(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testStop(step: Step, cluster: PgCluster): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
 
   await step("pgraft_stop() makes the agent exit cleanly", async () => {

@@ -4,7 +4,7 @@ import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { rowsOf, sqlValue, untilInstalled, untilSettingsRead } from "../../kits/postgres/sql_kit.ts";
-import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { testEveryNode } from "./everywhere.ts";
 import { testViews, testWatchers } from "./group.ts";
 import { untilSqlValue } from "./outcomes.ts";
@@ -15,7 +15,7 @@ import { testExtremeArguments } from "./values.ts";
 const ELECTION_TIMEOUT_MS = "3000";
 
 /** From PostgreSQL 17, ALTER SYSTEM accepts unknown `pgraft.*` names. Leaves the long election timeout applied. */
-async function testUnknownSetting(step: OrderedStep, { nodes }: PgCluster): Promise<void> {
+async function testUnknownSetting(step: Step, { nodes }: PgCluster): Promise<void> {
   const node = present(nodes[0], "a node");
   await untilSettingsRead(node);
   await rowsOf(node, "alter system set pgraft.nonsense = 'x'");
@@ -35,7 +35,7 @@ async function testUnknownSetting(step: OrderedStep, { nodes }: PgCluster): Prom
 
 /** Tests the SQL interface on a cluster with another major version of PostgreSQL. The steps run in order. */
 export async function speaksSql(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
-  const step: OrderedStep = (name, run) => orderedSteps(t)(`SQL: ${name}`, run);
+  const step: Step = (name, run) => orderedSteps(t)(`SQL: ${name}`, run);
   await untilInstalled(cluster);
 
   await testUnknownSetting(step, cluster);

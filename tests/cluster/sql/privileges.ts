@@ -8,7 +8,7 @@ import { plainSql, SQL_FUNCTIONS, SQL_VIEWS } from "../../../pg/sql/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { assertFails, rowsOf, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
-import type { OrderedStep } from "../setup/ordered_steps.ts";
+import type { Step } from "../../kits/steps.ts";
 import { HARMLESS_ARGUMENTS, HARMLESS_FUNCTIONS } from "./everywhere.ts";
 import { SQLSTATE, sqlStateOf } from "./outcomes.ts";
 import { callWith } from "./values.ts";
@@ -33,7 +33,7 @@ async function assertDeniedWithoutAccess(node: PgNode): Promise<void> {
 }
 
 /** Creates the roles that later steps use. */
-export async function testPrivileges(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testPrivileges(step: Step, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const { leader_id: leaderId } = await cluster.view();
   const follower = present((await cluster.standbys()).find(({ id }) => id !== leaderId), "a standby that follows");
@@ -95,7 +95,7 @@ async function createLaxDatabase(primary: PgNode, database: string): Promise<voi
 }
 
 /** Installs the functions in both ways, each in a database with generous default privileges. */
-export async function testDefaultPrivileges(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testDefaultPrivileges(step: Step, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await rowsOf(primary, "create role shop");
   const installations = [
@@ -149,7 +149,7 @@ async function foreignServerNameOfCall(primary: PgNode): Promise<string> {
 }
 
 /** The functions reach pgraft through dblink. These steps try to send them elsewhere. */
-export async function testRedirection(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testRedirection(step: Step, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await rowsOf(primary, CREATE_IMPOSTORS);
   const nodeIdAfter = (statement: string): Promise<string | null> =>

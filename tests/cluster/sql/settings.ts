@@ -7,7 +7,7 @@ import { USERS_GUC_QUERY } from "../../../server/sql/settings/file_settings.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { leaderAndOther, rowsOf, sqlValue, untilSettingsRead } from "../../kits/postgres/sql_kit.ts";
-import type { OrderedStep } from "../setup/ordered_steps.ts";
+import type { Step } from "../../kits/steps.ts";
 import { untilSqlValue } from "./outcomes.ts";
 
 /** Returns a query for one column of a setting's row in pgraft.settings. */
@@ -25,7 +25,7 @@ async function alterSystem(node: PgNode, clauses: readonly string[]): Promise<vo
 }
 
 /** Makes every change on one follower. Leaves heartbeat_interval at 100. */
-export async function testSettings(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testSettings(step: Step, cluster: PgCluster): Promise<void> {
   const { leader, other: follower } = await leaderAndOther(cluster);
   await untilSettingsRead(follower);
   await alterSystem(follower, [

@@ -3,7 +3,7 @@
 
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { inKeptSessions, withSqlCluster } from "../../kits/postgres/sql_kit.ts";
-import { orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { testEveryNode } from "./everywhere.ts";
 
 Deno.test("pgraft's SQL interface works on the primary and on the standbys:", (t) =>

@@ -6,7 +6,7 @@ import { SQL_FUNCTIONS, SQL_VIEWS, type SqlFunction, type SqlType } from "../../
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { assertFails, leaderAndOther, rowsOf, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
-import type { OrderedStep } from "../setup/ordered_steps.ts";
+import type { Step } from "../../kits/steps.ts";
 import { HARMLESS_ARGUMENTS } from "./everywhere.ts";
 import { SQLSTATE, sqlStateOf, untilSqlValue } from "./outcomes.ts";
 
@@ -90,7 +90,7 @@ async function outcomeOf(node: PgNode, call: string): Promise<Outcome> {
 }
 
 /** Calls every function that has arguments, on the Raft leader. */
-export async function testExtremeArguments(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testExtremeArguments(step: Step, cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const functions = SQL_FUNCTIONS.filter((fn) => fn.arguments.length > 0);
 
@@ -157,7 +157,7 @@ async function switchFailover(node: PgNode, action: "pause" | "resume"): Promise
 }
 
 /** Freezes pgraft on two of the three nodes, with failover paused so that the primary stays. Undoes both at the end. */
-export async function testWithoutQuorum(step: OrderedStep, cluster: PgCluster): Promise<void> {
+export async function testWithoutQuorum(step: Step, cluster: PgCluster): Promise<void> {
   const [node, ...others] = cluster.nodes;
   assert(node);
   await rowsOf((await cluster.settled()).primary, "select 1");

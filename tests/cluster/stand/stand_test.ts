@@ -11,8 +11,8 @@ import { listNames } from "../../../base/mod.ts";
 import { canMakeNetworks, until } from "../../kits/nodes/mod.ts";
 import { processesNaming } from "../../kits/postgres/mod.ts";
 import { runTool } from "../../kits/programs.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { openTerminal, TMUX_PROGRAM } from "../../kits/terminal/mod.ts";
-import { orderedSteps } from "../setup/ordered_steps.ts";
 import { assertFaultScriptPasses, startStandProcess } from "./stand_process.ts";
 
 const NEEDS = "needs root, iproute2 and nftables";

@@ -26,8 +26,8 @@ import {
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { ARCHIVE } from "../../wording/patterns/archive.ts";
-import { orderedSteps } from "../setup/ordered_steps.ts";
 
 const ignore = LACKS_NEW !== "";
 const NO_RESTORE_TESTS = { "backup-test-interval": "0" };

@@ -5,7 +5,7 @@ import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until, withCluster } from "../../kits/nodes/mod.ts";
-import { orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 Deno.test("the checks for a rolling upgrade:", (t) =>
   withCluster({ size: 3 }, async (cluster) => {

@@ -17,7 +17,7 @@ import {
   untilUpgrade,
   UPGRADE_WAIT_MS,
 } from "../../kits/postgres/upgrade_kit.ts";
-import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 
 interface Phase {
   readonly name: string;
@@ -70,7 +70,7 @@ async function upgradeWithKill(cluster: PgCluster, role: Role, phase: Phase, att
 }
 
 /** Tries one phase after the other on a new cluster, and takes each from `phases`, until an upgrade succeeds. */
-function testUntilUpgraded(step: OrderedStep, role: Role, phases: Phase[]): Promise<void> {
+function testUntilUpgraded(step: Step, role: Role, phases: Phase[]): Promise<void> {
   return withPgCluster(OLD_CLUSTER, async (cluster) => {
     await onPrimary(cluster, ...CONTENT);
     const checksums = await sumsOf((await cluster.settled()).primary);

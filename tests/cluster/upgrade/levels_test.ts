@@ -23,7 +23,7 @@ import { assertLedgerIntact, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgre
 import { spawnStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 import { tryTool } from "../../kits/programs.ts";
 import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 
 const SOURCES = ["base", "cli", "pg", "raft", "server", "deploy/std_stand_ins", "main.ts", "deno.json", "deno.lock"];
 const WITNESS_ID = 4;
@@ -164,7 +164,7 @@ async function assertRefusesToStart(node: ClusterNode): Promise<void> {
 }
 
 /** Leaves every node on the old build. */
-async function testRollingChanges(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+async function testRollingChanges(step: Step, upgrade: Upgrade): Promise<void> {
   await step("a rolling upgrade keeps the primary", () => upgrade.roll("new"));
 
   await step("the new build behaves like the old one until the level is raised", async () => {
@@ -177,7 +177,7 @@ async function testRollingChanges(step: OrderedStep, upgrade: Upgrade): Promise<
 }
 
 /** Upgrades nodes 1 and 3. */
-async function testMixedCluster(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+async function testMixedCluster(step: Step, upgrade: Upgrade): Promise<void> {
   const [newNode, oldNode] = [upgrade.node(1), upgrade.node(2)];
   const requiresUpgrade = `requires feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
 
@@ -208,7 +208,7 @@ async function testMixedCluster(step: OrderedStep, upgrade: Upgrade): Promise<vo
 }
 
 /** Upgrades the remaining nodes. */
-async function testBlockers(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+async function testBlockers(step: Step, upgrade: Upgrade): Promise<void> {
   const witness = upgrade.node(WITNESS_ID);
 
   await step("an old witness blocks the new level", async () => {
@@ -234,7 +234,7 @@ async function testBlockers(step: OrderedStep, upgrade: Upgrade): Promise<void> 
   });
 }
 
-async function testRaisedLevel(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+async function testRaisedLevel(step: Step, upgrade: Upgrade): Promise<void> {
   const { cluster } = upgrade;
   const { epoch: epochBefore } = await cluster.settled(WAIT.timeoutMs);
 
@@ -270,7 +270,7 @@ async function testRaisedLevel(step: OrderedStep, upgrade: Upgrade): Promise<voi
   });
 }
 
-async function testOldBuildAtNewLevel(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+async function testOldBuildAtNewLevel(step: Step, upgrade: Upgrade): Promise<void> {
   const { cluster, builds } = upgrade;
   const witness = upgrade.node(WITNESS_ID);
 
@@ -306,7 +306,7 @@ async function testOldBuildAtNewLevel(step: OrderedStep, upgrade: Upgrade): Prom
   });
 }
 
-async function testNewBuildJoins(step: OrderedStep, upgrade: Upgrade): Promise<void> {
+async function testNewBuildJoins(step: Step, upgrade: Upgrade): Promise<void> {
   const { cluster, builds } = upgrade;
 
   await step("a node with the new build joins", async () => {

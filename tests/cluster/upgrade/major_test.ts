@@ -37,8 +37,8 @@ import {
   UPGRADE_WAIT_MS,
   upgradeBlock,
 } from "../../kits/postgres/upgrade_kit.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
-import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
 
 const ignore = LACKS_NEW !== "";
 const EXIT_FAILURE = 1;
@@ -78,7 +78,7 @@ function inodesOfTable(cluster: PgCluster): Promise<(number | null)[]> {
 }
 
 /** Each step removes its blocker again. */
-async function testPreflight(step: OrderedStep, { cluster, primary, run }: Scenario): Promise<void> {
+async function testPreflight(step: Step, { cluster, primary, run }: Scenario): Promise<void> {
   const failedUpgrade = (): Promise<string> => run(upgradeBlock("major"), EXIT_FAILURE);
 
   await step("the same version is refused", async () => {
@@ -128,7 +128,7 @@ async function testPreflight(step: OrderedStep, { cluster, primary, run }: Scena
   });
 }
 
-async function testUpgrade(step: OrderedStep, scenario: Scenario, ledger: Ledger): Promise<void> {
+async function testUpgrade(step: Step, scenario: Scenario, ledger: Ledger): Promise<void> {
   const { cluster, primary, checksums, run } = scenario;
   // These sessions go through the router, which keeps them open during the upgrade.
   using session = await connectPostgres({ address: writersOf(primary) });
@@ -198,7 +198,7 @@ async function stopEverything(cluster: PgCluster): Promise<void> {
 }
 
 /** Leaves the cluster stopped. */
-async function testAfterUpgrade(step: OrderedStep, scenario: Scenario, ledger: Ledger): Promise<void> {
+async function testAfterUpgrade(step: Step, scenario: Scenario, ledger: Ledger): Promise<void> {
   const { cluster, checksums, run } = scenario;
 
   await step("a new base backup is taken automatically", async () => {

@@ -9,7 +9,7 @@ import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { checkLedger, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertLedgerIntact, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { LACKS_NEW, NEW, UPGRADE_WAIT_MS } from "../../kits/postgres/upgrade_kit.ts";
-import { orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 const NODES = 3;
 /** Two minor versions of the same major. */

@@ -18,7 +18,7 @@ import { connectPostgres, type PgCluster, type PgNode, TEST_PASSWORD, withPgClus
 import { sourceAt, untilTrue } from "../../kits/postgres/subscriber_kit.ts";
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS } from "../../kits/postgres/upgrade_kit.ts";
 import type { WireConnection } from "../../kits/postgres/wire.ts";
-import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { assertRefusedBeforePause, upgrade } from "./upgrade_command.ts";
 
 const UPGRADED = /runs PostgreSQL/;
@@ -40,7 +40,7 @@ const IS_OLD_AT_LEAST_17 = OLD.major >= SLOT_SYNC_MAJOR;
 function testUpgrade(
   name: string,
   { needs17 = false, ...options }: Parameters<typeof withPgCluster>[0] & { needs17?: boolean },
-  run: (cluster: PgCluster, step: OrderedStep) => Promise<void>,
+  run: (cluster: PgCluster, step: Step) => Promise<void>,
 ): void {
   const lacks = LACKS_NEW || (needs17 && !IS_OLD_AT_LEAST_17 ? " (lacks 17 or later in TEST_OLD_BIN_DIR)" : "");
   Deno.test(name + lacks, { ignore: lacks !== "" }, async (t) => {

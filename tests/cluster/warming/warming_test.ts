@@ -26,8 +26,8 @@ import {
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { WEB_UI } from "../../wording/patterns/web_ui.ts";
-import { type OrderedStep, orderedSteps } from "../setup/ordered_steps.ts";
 
 const TABLE_BLOCKS = 3000;
 /** Covers the pause between two scans of the hot set, and its loading. */
@@ -121,7 +121,7 @@ async function createHotSet(cluster: PgCluster): Promise<void> {
 }
 
 /** Leaves warming on, and both standbys warm. */
-async function testEnabling(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testEnabling(step: Step, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const [standby, nofailoverStandby] = await cluster.standbys();
   assert(standby && nofailoverStandby);
@@ -156,7 +156,7 @@ async function testEnabling(step: OrderedStep, cluster: PgCluster): Promise<void
   });
 }
 
-async function testRollingRestart(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testRollingRestart(step: Step, cluster: PgCluster): Promise<void> {
   await step("delays the switchover of a rolling restart until the new primary is warm", async () => {
     await setRate(cluster, "2MB");
 
@@ -168,7 +168,7 @@ async function testRollingRestart(step: OrderedStep, cluster: PgCluster): Promis
   });
 }
 
-async function testColdStandby(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testColdStandby(step: Step, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await queryShop(primary, readRepeatedly("orders"));
   const standby = present((await cluster.standbys())[0], "a standby");
@@ -192,7 +192,7 @@ async function testColdStandby(step: OrderedStep, cluster: PgCluster): Promise<v
   });
 }
 
-async function testWebUi(step: OrderedStep, primary: PgNode, loadingStandby: PgNode): Promise<void> {
+async function testWebUi(step: Step, primary: PgNode, loadingStandby: PgNode): Promise<void> {
   await using browser = await startBrowser();
   const tab = await openWebUi(browser, primary);
 
@@ -271,7 +271,7 @@ async function untilCaughtUp(standby: PgNode, primary: PgNode): Promise<void> {
   });
 }
 
-async function testChangingHotSet(step: OrderedStep, cluster: PgCluster): Promise<void> {
+async function testChangingHotSet(step: Step, cluster: PgCluster): Promise<void> {
   await setRate(cluster, UNLIMITED_RATE);
   const { primary } = await cluster.settled();
 

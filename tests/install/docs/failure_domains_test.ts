@@ -16,6 +16,7 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
 import { createTestRepository } from "../../kits/postgres/backup_kit.ts";
+import { step } from "../../kits/steps.ts";
 
 const ignore = !canMakeNetworks();
 const METRICS = "curl -sS --unix-socket /var/lib/pgraft/api.sock localhost/metrics";
@@ -35,11 +36,6 @@ const CLIENTS = [
   { id: 2, name: "idle, and sending just before keep-alive ends the session", script: `${UNTIL_OUTAGE}; sleep 2.9` },
   { id: 3, name: "idle for longer", script: `${UNTIL_OUTAGE}; sleep 6` },
 ];
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
-}
 
 /** Runs `pgraft init` and starts the first node. The output has the join tokens for two more. */
 function initFirstNode(machine: DocMachine, flags = ""): Promise<string> {

@@ -20,6 +20,7 @@ import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
 import { rowsOf, sqlValue } from "../../kits/postgres/sql_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
+import { step } from "../../kits/steps.ts";
 
 const SUBSCRIPTION_CONFIRMS_EARLY = /subscription "careless" confirms rows/;
 /** The exit code of `pgraft ctl health` when there is a warning, and of the guide's comparison when rows differ. */
@@ -52,11 +53,6 @@ interface Migration {
   readonly port: number;
   /** Runs commands of the guide on a standby, and asserts their exit code, by default 0. */
   run(script: string, code?: number): Promise<string>;
-}
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
 }
 
 /** Returns the source's port. The cluster's disposal ends the server, because it is in the cluster's directory. */

@@ -11,6 +11,7 @@ import { assertMatch } from "@std/assert";
 import { type DocMachine, type DocNetwork, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
+import { step } from "../../kits/steps.ts";
 import { followGuides } from "./guides.ts";
 
 type Machines = readonly [DocMachine, DocMachine, DocMachine];
@@ -21,11 +22,6 @@ const FIRST_WRITE = docBlock("docs/start/quick-start.md#write");
 const SET_LOGIN = FIRST_WRITE.replace(/^psql .*/m, "");
 /** Succeeds if the cluster is healthy, and can do without a node. */
 const HEALTHY = "pgraft ctl health; pgraft ctl restart --check node1";
-
-/** Runs a step, and aborts the test if it fails. That makes `withMachines()` show the nodes' logs. */
-async function step(t: Deno.TestContext, name: string, run: (t: Deno.TestContext) => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
-}
 
 /** Runs `pgraft init` on the first machine, and `pgraft init --join` with its tokens on the others. */
 async function setUp({ add }: DocNetwork): Promise<Machines> {

@@ -15,6 +15,7 @@ import { type DocMachine, type DocNetwork, MACHINES_NEED, withMachines } from ".
 import { docBlock } from "../../kits/docs/mod.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
+import { step } from "../../kits/steps.ts";
 
 type Machines = readonly [DocMachine, ...DocMachine[]];
 
@@ -23,11 +24,6 @@ const CURL = "curl -sS --fail-with-body --unix-socket /var/lib/pgraft/api.sock";
 const START = "systemctl enable --now pgraft";
 /** Connects to the local node's router, which leads to the primary. */
 const PSQL = "PGPASSWORD=app psql -h 127.0.0.1 -p 7432 -U app -XAt";
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
-}
 
 /** Waits until these machines are a primary and its synchronous standbys, and any one may fail. */
 async function untilFaultTolerant(machines: Machines): Promise<void> {

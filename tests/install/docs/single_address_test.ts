@@ -14,6 +14,7 @@ import { type DocMachine, type DocNetwork, MACHINES_NEED, withMachines } from ".
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks, until } from "../../kits/nodes/mod.ts";
 import { needing } from "../../kits/programs.ts";
+import { step } from "../../kits/steps.ts";
 
 const SHARED_ADDRESS = "10.0.0.100";
 
@@ -28,11 +29,6 @@ interface Fixture {
   readonly nodes: readonly [DocMachine, DocMachine, DocMachine];
   /** A machine without a node, whose scripts have the first user's password. */
   readonly client: DocMachine;
-}
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
-  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
 }
 
 /** Returns the command that runs a statement through a router, as the first user. */
