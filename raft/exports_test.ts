@@ -1,14 +1,19 @@
 import { createRaftServer } from "@pgraft/pgraft/raft";
 import { createFileLogStore } from "@pgraft/pgraft/raft/log";
 import { createHttpTransport } from "@pgraft/pgraft/raft/transport";
-import { assertEquals } from "@std/assert";
+import { assertStrictEquals } from "@std/assert";
 import * as log from "./log/mod.ts";
 import * as raft from "./mod.ts";
 import * as transport from "./transport/mod.ts";
 
-Deno.test("the package exports the Raft library, with its store and its transport", () => {
-  assertEquals(
-    [createRaftServer, createFileLogStore, createHttpTransport],
-    [raft.createRaftServer, log.createFileLogStore, transport.createHttpTransport],
-  );
+Deno.test("@pgraft/pgraft/raft exports the Raft server", () => {
+  assertStrictEquals(createRaftServer, raft.createRaftServer);
+});
+
+Deno.test("@pgraft/pgraft/raft/log exports the file store", () => {
+  assertStrictEquals(createFileLogStore, log.createFileLogStore);
+});
+
+Deno.test("@pgraft/pgraft/raft/transport exports the HTTP transport", () => {
+  assertStrictEquals(createHttpTransport, transport.createHttpTransport);
 });

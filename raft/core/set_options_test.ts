@@ -1,50 +1,65 @@
-import { assert, assertEquals } from "@std/assert";
-import { coreAt, deliverAll, elapse, electNode, startCores, stepCore } from "../../tests/kits/raft/core/cluster_kit.ts";
+// Changing the options of a running Raft core. Three cores run on a simulated network and clock, which `elapse()`
+// advances. They start with a heartbeat interval of 100 ms and an election timeout of 1,000 ms.
 
-Deno.test("a shorter heartbeat interval applies at once", () => {
+import { assert, assertEquals, assertGreater, assertGreaterOrEqual } from "@std/assert";
+import { present } from "../../base/mod.ts";
+import {
+  coreAt,
+  deliverAll,
+  elapse,
+  electNode,
+  startCores,
+  stepCore,
+  type TestCluster,
+} from "../../tests/kits/raft/core/cluster_kit.ts";
+import type { CoreOptions, NodeId } from "./types.ts";
+
+function changeOptions(cluster: TestCluster, id: NodeId, changes: Partial<CoreOptions>): void {
+  stepCore(cluster, id, { kind: "retune", options: { ...coreAt(cluster, id).options, ...changes } });
+  deliverAll(cluster);
+}
+
+function msUntilHeartbeat(cluster: TestCluster, leaderId: NodeId): number {
+  return present(coreAt(cluster, leaderId).leader, "the leader's state").heartbeatDueMs - cluster.nowMs;
+}
+
+Deno.test("a leader applies a shorter heartbeat interval immediately", () => {
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
   elapse(cluster, 100);
+  assertGreater(msUntilHeartbeat(cluster, leader.id), 10);
 
-  const before = leader.leader?.heartbeatDueMs ?? 0;
-  const options = { ...leader.options, heartbeatIntervalMs: 10 };
-  stepCore(cluster, 1, { kind: "retune", options });
-  deliverAll(cluster);
+  changeOptions(cluster, leader.id, { heartbeatIntervalMs: 10 });
 
-  assert((leader.leader?.heartbeatDueMs ?? 0) <= cluster.nowMs + 10);
-  assert(before > cluster.nowMs + 10, "it was due later before");
-  assertEquals(coreAt(cluster, 1).options.heartbeatIntervalMs, 10);
+  assert(msUntilHeartbeat(cluster, leader.id) <= 10);
+  assertEquals(leader.options.heartbeatIntervalMs, 10);
 });
 
 Deno.test("a follower applies a new election timeout immediately", () => {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
-
   const follower = coreAt(cluster, 2);
-  const options = { ...follower.options, electionTimeoutMs: 9000 };
-  stepCore(cluster, 2, { kind: "retune", options });
 
-  assert(follower.electionDeadlineMs >= cluster.nowMs + 9000);
+  changeOptions(cluster, follower.id, { electionTimeoutMs: 9000 });
+
+  assertGreaterOrEqual(follower.electionDeadlineMs, cluster.nowMs + 9000);
 });
 
-Deno.test("the leader and term are stable while members change their timeouts one at a time", () => {
+Deno.test("changing the timeouts on one member at a time causes no election", () => {
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
+  const termBefore = leader.term;
+  const faster = { heartbeatIntervalMs: 20, electionTimeoutMs: 300 };
+  const slower = { heartbeatIntervalMs: 200, electionTimeoutMs: 2000 };
+  const original = { heartbeatIntervalMs: 100, electionTimeoutMs: 1000 };
 
-  const { term } = leader;
-
-  for (const [heartbeatIntervalMs, electionTimeoutMs] of [[20, 300], [200, 2000], [100, 1000]]) {
+  for (const timeouts of [faster, slower, original]) {
     for (const id of [1, 2, 3]) {
-      const options = {
-        ...coreAt(cluster, id).options,
-        heartbeatIntervalMs: heartbeatIntervalMs ?? 0,
-        electionTimeoutMs: electionTimeoutMs ?? 0,
-      };
-      stepCore(cluster, id, { kind: "retune", options });
-      deliverAll(cluster);
-      for (let step = 0; step < 30; step++) elapse(cluster, 20);
+      changeOptions(cluster, id, timeouts);
+      elapse(cluster, 600);
     }
   }
 
-  assertEquals([leader.role, leader.term], ["leader", term]);
+  assertEquals(leader.role, "leader");
+  assertEquals(leader.term, termBefore);
 });

@@ -1,7 +1,13 @@
-// Snapshot transfer and log compaction, on Raft cores with a simulated network and disk. Snapshots travel in chunks of
-// four bytes. With `autoSnapshot = false`, a node's snapshot I/O waits in `commands` until the test runs it.
+// Snapshot transfer and log compaction, on Raft cores with a simulated network, disk and clock.
+//
+// - Snapshots travel in chunks of four bytes.
+// - With `autoSnapshot = false`, a node's snapshot I/O waits in `commands` until the test runs it. With
+//   `autoPersist = false`, its log writes wait likewise.
+// - A log's `baseIndex` is its last compacted index, and `stableIndex` its last durable one.
+// - Entry 1 is the initial configuration, and entry 2 the first leader's no-op.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertGreater, assertGreaterOrEqual } from "@std/assert";
+import { present } from "../../base/mod.ts";
 import {
   coreAt,
   coreNode,
@@ -22,331 +28,401 @@ import {
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import { testConfiguration, testDisk, testEntry, testMessage } from "../../tests/kits/raft/core/fixtures.ts";
+import type { Entry } from "./mod.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
-import type { CoreOptions } from "./types.ts";
+import type { CoreOptions, NodeId } from "./types.ts";
 
-const META = { index: 9, term: 1, configuration: testConfiguration("1 2 3"), configurationIndex: 1, sizeBytes: 8 };
+const MEMBERS = testConfiguration("1 2 3");
+/** The snapshot that tests send by hand. It has two chunks, at offsets 0 and 4. */
+const SNAPSHOT = { index: 9, term: 1, configuration: MEMBERS, configurationIndex: 1, sizeBytes: 8 };
+/** The member that hand-written messages go to. */
+const RECEIVER = 2;
 
-/** One of the two chunks of {@linkcode META}, sent to member 2. */
-function chunk(from: number, term: number, offset: number): Message {
-  const kind = "snapshot_chunk";
-  const data = new Uint8Array(4);
-  return testMessage(from, 2, term, { kind, snapshot: META, offset, data });
+const LEADER = 1;
+/** The member that has missed entries which the leader no longer has. */
+const LAGGARD = 3;
+/** The index of the snapshot that {@linkcode clusterWithLaggard} takes. */
+const LEADER_SNAPSHOT_INDEX = 32;
+
+/** Delivers one chunk of {@linkcode SNAPSHOT} to the receiver. */
+function deliverChunk(cluster: TestCluster, chunk: { from: NodeId; term: number; offset: number }): void {
+  const body = { kind: "snapshot_chunk", snapshot: SNAPSHOT, offset: chunk.offset, data: new Uint8Array(4) } as const;
+  deliverOne(cluster, testMessage(chunk.from, RECEIVER, chunk.term, body));
 }
 
-Deno.test("a chunk written for the previous leader's snapshot does not count for the next leader's", () => {
-  const cluster = startCores("1 2 3");
-  const node = coreNode(cluster, 2);
+/** Delivers an append from member 1 to the receiver. The entry before `entries` is of term 1. */
+function deliverAppend(
+  cluster: TestCluster,
+  { term, ...append }: { term: number; prevIndex: number; entries: Entry[]; commit: number },
+): void {
+  deliverOne(cluster, testMessage(1, RECEIVER, term, { kind: "append", prevTerm: 1, ...append }));
+}
 
-  node.autoSnapshot = false;
-  deliverOne(cluster, chunk(1, 2, 0));
-  runSnapshotCommands(cluster, 2);
-  deliverOne(cluster, chunk(1, 2, 4));
-  deliverOne(cluster, chunk(3, 3, 0));
-  stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
+/** Tells the receiver that its disk has written {@linkcode SNAPSHOT} up to `nextOffset`. */
+function reportWritten(cluster: TestCluster, { nextOffset }: { nextOffset: number }): void {
+  stepCore(cluster, RECEIVER, { kind: "chunk_written", index: SNAPSHOT.index, nextOffset });
+}
 
-  const kinds = node.commands.map(({ kind }) => kind);
-  assertEquals(kinds, ["write_chunk", "discard", "write_chunk"]);
-});
+/** The kinds of snapshot I/O that the receiver is waiting for. */
+function pendingCommands(cluster: TestCluster): string[] {
+  return coreNode(cluster, RECEIVER).commands.map(({ kind }) => kind);
+}
 
-Deno.test("a snapshot transfer completes while the leader keeps taking newer snapshots", () => {
-  const cluster = startCores("1 2 3");
-  electNode(cluster, 1);
-  elapse(cluster, 100);
+/** The offsets of the snapshot chunks sent so far. */
+function sentOffsets(cluster: TestCluster): number[] {
+  return cluster.sent.filter((message) => message.kind === "snapshot_chunk").map(({ offset }) => offset);
+}
 
-  isolate(cluster, 3);
-  proposeAt(cluster, 1, 30);
-  deliverAll(cluster);
-  snapshotNode(cluster, 1, 40);
-  healCluster(cluster);
-  coreNode(cluster, 1).autoSnapshot = false;
-  for (let round = 0; round < 15; round++) {
-    elapse(cluster, 100);
-    proposeAt(cluster, 1);
-    deliverAll(cluster);
-    snapshotNode(cluster, 1, 40);
-    runSnapshotCommands(cluster, 1);
-  }
-  elapse(cluster, 200);
+function snapshotResponses(cluster: TestCluster): Extract<Message, { kind: "snapshot_response" }>[] {
+  return cluster.sent.filter((message) => message.kind === "snapshot_response");
+}
 
-  assertEquals(coreAt(cluster, 3).commit, coreAt(cluster, 1).commit);
-});
-
-/** A cluster whose leader has compacted its log up to index 32, while member 3 was isolated. */
-function clusterWithLaggard(sizeBytes: number, options: Partial<CoreOptions> = {}): TestCluster {
+/** A cluster whose leader committed 30 entries and took a snapshot, while the laggard was isolated. */
+function clusterWithLaggard({ snapshotBytes }: { snapshotBytes: number }, options?: Partial<CoreOptions>): TestCluster {
   const cluster = startCores("1 2 3", options);
-  electNode(cluster, 1);
+  electNode(cluster, LEADER);
   elapse(cluster, 100);
 
-  isolate(cluster, 3);
-  proposeAt(cluster, 1, 30);
+  isolate(cluster, LAGGARD);
+  proposeAt(cluster, LEADER, 30);
   deliverAll(cluster);
-  snapshotNode(cluster, 1, sizeBytes);
+  snapshotNode(cluster, LEADER, snapshotBytes);
   healCluster(cluster);
   return cluster;
 }
 
-/** The offsets of the snapshot chunks sent so far. */
-function offsets(cluster: TestCluster): number[] {
-  const sent: number[] = [];
-  for (const item of cluster.sent) {
-    if (item.kind === "snapshot_chunk") sent.push(item.offset);
-  }
-  return sent;
+for (
+  const { snapshotBytes, offsets } of [
+    { snapshotBytes: 10, offsets: [0, 4, 8] },
+    { snapshotBytes: 8, offsets: [0, 4] },
+    { snapshotBytes: 0, offsets: [0] },
+  ]
+) {
+  Deno.test(`a follower behind the compacted log, with a snapshot of ${snapshotBytes} bytes,`, async (t) => {
+    // The steps share a cluster, and run in order.
+    const cluster = clusterWithLaggard({ snapshotBytes });
+
+    await t.step("receives the snapshot in chunks", () => {
+      elapse(cluster, 300);
+
+      assertEquals(sentOffsets(cluster), offsets);
+    });
+
+    await t.step("continues with the entries after it", () => {
+      proposeAt(cluster, LEADER, 3);
+      elapse(cluster, 200);
+
+      assertEquals(coreAt(cluster, LAGGARD).commit, coreAt(cluster, LEADER).commit);
+      assertEquals(coreAt(cluster, LAGGARD).log.baseIndex, LEADER_SNAPSHOT_INDEX);
+    });
+
+    await t.step("still has it after a restart", () => {
+      restartCore(cluster, LAGGARD);
+
+      assertEquals(coreNode(cluster, LAGGARD).disk.snapshot?.index, LEADER_SNAPSHOT_INDEX);
+      assertGreaterOrEqual(coreAt(cluster, LAGGARD).commit, LEADER_SNAPSHOT_INDEX);
+    });
+  });
 }
 
-Deno.test("a follower behind the compacted log receives a snapshot in chunks, and then entries", () => {
-  for (const [size, expected] of [[10, [0, 4, 8]], [8, [0, 4]], [0, [0]]]) {
-    const cluster = clusterWithLaggard(Number(size));
-    elapse(cluster, 300);
-    assertEquals(offsets(cluster), expected);
+Deno.test("a snapshot transfer completes while the leader keeps taking newer snapshots", () => {
+  const snapshotBytes = 40;
+  const cluster = clusterWithLaggard({ snapshotBytes });
+  coreNode(cluster, LEADER).autoSnapshot = false;
 
-    proposeAt(cluster, 1, 3);
-    elapse(cluster, 200);
-    assertEquals(coreAt(cluster, 3).commit, coreAt(cluster, 1).commit);
-    assertEquals(coreAt(cluster, 3).log.baseIndex, 32);
-    assertEquals(coreNode(cluster, 3).disk.snapshot?.index, 32);
-
-    restartCore(cluster, 3);
-    assertEquals(coreAt(cluster, 3).commit >= 32, true);
+  for (let round = 0; round < 15; round++) {
+    elapse(cluster, 100);
+    proposeAt(cluster, LEADER);
+    deliverAll(cluster);
+    snapshotNode(cluster, LEADER, snapshotBytes);
+    runSnapshotCommands(cluster, LEADER);
   }
+  elapse(cluster, 200);
+
+  assertEquals(coreAt(cluster, LAGGARD).commit, coreAt(cluster, LEADER).commit);
 });
 
 Deno.test("a lost snapshot chunk is sent again", () => {
-  const cluster = clusterWithLaggard(12);
-  let lost = 0;
+  const cluster = clusterWithLaggard({ snapshotBytes: 12 });
+  // Only the second chunk that is sent gets lost.
+  cluster.lose = ({ kind }) => kind === "snapshot_chunk" && sentOffsets(cluster).length === 2;
 
-  cluster.lose = ({ kind }) => kind === "snapshot_chunk" && lost++ === 1;
   elapse(cluster, 2500);
 
-  assertEquals(offsets(cluster), [0, 4, 4, 8]);
-  assertEquals(coreAt(cluster, 3).commit, 32);
+  assertEquals(sentOffsets(cluster), [0, 4, 4, 8]);
+  assertEquals(coreAt(cluster, LAGGARD).commit, LEADER_SNAPSHOT_INDEX);
 });
 
 Deno.test("duplicate snapshot responses do not multiply the chunks", () => {
-  const duplicating = clusterWithLaggard(12);
-
+  const cluster = clusterWithLaggard({ snapshotBytes: 12 });
   // The leader gets each response twice: here, and by the normal delivery.
-  duplicating.lose = (item) => {
-    if (item.kind === "snapshot_response") {
-      stepCore(duplicating, 1, { kind: "message", message: item });
-    }
+  cluster.lose = (message) => {
+    if (message.kind === "snapshot_response") stepCore(cluster, LEADER, { kind: "message", message });
     return false;
   };
-  elapse(duplicating, 500);
 
-  assertEquals(coreAt(duplicating, 3).commit, 32);
-  assertEquals(offsets(duplicating).length <= 4, true, `${offsets(duplicating)}`);
+  elapse(cluster, 500);
+
+  assertEquals(coreAt(cluster, LAGGARD).commit, LEADER_SNAPSHOT_INDEX);
+  // The snapshot has three chunks, and one may be repeated.
+  assert(sentOffsets(cluster).length <= 4, sentOffsets(cluster).join());
 });
 
-Deno.test("a snapshot transfer recovers from a restart of the leader or the receiver", () => {
-  for (const id of [1, 3]) {
-    const cluster = clusterWithLaggard(40);
-
-    cluster.lose = ({ kind, to }) => kind === "snapshot_chunk" && to === 3 && offsets(cluster).length > 4;
+for (const [role, id] of [["sender", LEADER], ["receiver", LAGGARD]] as const) {
+  Deno.test(`a snapshot transfer recovers from a restart of its ${role}`, () => {
+    const cluster = clusterWithLaggard({ snapshotBytes: 40 });
+    // The transfer stalls after four of its ten chunks.
+    cluster.lose = ({ kind, to }) => kind === "snapshot_chunk" && to === LAGGARD && sentOffsets(cluster).length > 4;
     elapse(cluster, 200);
+
     crash(cluster, id);
     restartCore(cluster, id);
     healCluster(cluster);
     elapse(cluster, 6000);
 
-    const commits = [1, 2, 3].map((item) => coreAt(cluster, item).commit);
-    assertEquals(new Set(commits).size, 1, `${commits} after ${id} restarted`);
-  }
-});
+    assertEquals(coreAt(cluster, 2).commit, coreAt(cluster, LEADER).commit);
+    assertEquals(coreAt(cluster, LAGGARD).commit, coreAt(cluster, LEADER).commit);
+  });
+}
 
-Deno.test("a snapshot that is not ahead of the commit index is acknowledged, but not installed", () => {
-  const initial = testConfiguration("1 2 3");
-  const disk = testDisk(initial, [1, 1, 1, 1, 1, 1, 1, 1, 1]);
-
-  disk.hardState = { term: 1, votedFor: 0, commit: 9 };
-  const cluster = startCores(initial, {}, { 2: disk });
-  deliverOne(cluster, chunk(1, 2, 0));
-
-  const responses = cluster.sent.filter(({ kind }) => kind === "snapshot_response");
-  assertEquals(responses.map((item) => item.kind === "snapshot_response" && item.done), [true]);
-  assertEquals(coreNode(cluster, 2).disk.snapshot, null);
-});
-
-Deno.test("the log continues after a snapshot that it matches, and is reset otherwise", () => {
-  const initial = testConfiguration("1 2 3");
-  const table: [name: string, term: number, keepLog: boolean, last: number][] = [["matching", 1, true, 11], [
-    "of another term",
-    2,
-    false,
-    9,
-  ]];
-  for (const [name, term, keepLog, last] of table) {
-    const disk = testDisk(initial, Array.from({ length: 10 }, () => term));
-    const cluster = startCores(initial, {}, { 2: disk });
-
-    deliverOne(cluster, chunk(1, 3, 0));
-    deliverOne(cluster, chunk(1, 3, 4));
-
-    const { core } = coreNode(cluster, 2);
-    assertEquals([core.commit, core.log.baseIndex, lastIndex(core.log)], [9, 9, last], name);
-    assertEquals(coreNode(cluster, 2).disk.baseIndex === 9, true);
-    assertEquals(core.log.entries.length > 0, keepLog);
-  }
-});
-
-Deno.test("a node does not append, commit or campaign while it installs a snapshot", () => {
+Deno.test("a receiver answers an unexpected chunk with the offset that it needs", () => {
   const cluster = startCores("1 2 3");
-  const node = coreNode(cluster, 2);
 
-  deliverOne(cluster, chunk(1, 2, 0));
+  deliverChunk(cluster, { from: 1, term: 2, offset: 4 }); // Too early.
+  deliverChunk(cluster, { from: 1, term: 2, offset: 0 });
+  deliverChunk(cluster, { from: 1, term: 2, offset: 0 }); // A duplicate.
+
+  assertEquals(snapshotResponses(cluster).map(({ nextOffset }) => nextOffset), [0, 4, 4]);
+});
+
+Deno.test("a receiver starts a snapshot over in a new term", () => {
+  const cluster = startCores("1 2 3");
+  deliverChunk(cluster, { from: 1, term: 2, offset: 0 });
+  coreNode(cluster, RECEIVER).autoSnapshot = false;
+
+  deliverChunk(cluster, { from: 1, term: 3, offset: 0 });
+
+  assertEquals(pendingCommands(cluster), ["discard", "write_chunk"]);
+});
+
+Deno.test("a chunk written for the previous leader's snapshot does not count for the next leader's", () => {
+  const cluster = startCores("1 2 3");
+  coreNode(cluster, RECEIVER).autoSnapshot = false;
+  deliverChunk(cluster, { from: 1, term: 2, offset: 0 });
+  runSnapshotCommands(cluster, RECEIVER);
+  deliverChunk(cluster, { from: 1, term: 2, offset: 4 });
+
+  // The next leader begins before the write of the previous leader's last chunk completes.
+  deliverChunk(cluster, { from: 3, term: 3, offset: 0 });
+  reportWritten(cluster, { nextOffset: 8 });
+
+  // Had it counted, "install" would follow.
+  assertEquals(pendingCommands(cluster), ["write_chunk", "discard", "write_chunk"]);
+});
+
+/** A cluster whose receiver has entries 2 to `last` of one term, and has committed up to `commit`. */
+function clusterWithReceiverLog({ last, term, commit }: { last: number; term: number; commit: number }): TestCluster {
+  const disk = testDisk(MEMBERS, Array.from({ length: last - 1 }, () => term));
+  disk.hardState = { term, votedFor: 0, commit };
+  return startCores(MEMBERS, {}, { [RECEIVER]: disk });
+}
+
+Deno.test("a snapshot that is not ahead of the commit index is acknowledged without being installed", () => {
+  const cluster = clusterWithReceiverLog({ last: 10, term: 1, commit: SNAPSHOT.index });
+
+  deliverChunk(cluster, { from: 1, term: 2, offset: 0 });
+
+  assertEquals(snapshotResponses(cluster).map(({ done }) => done), [true]);
+  assertEquals(coreNode(cluster, RECEIVER).disk.snapshot, null);
+});
+
+for (
+  const { name, term, keptIndexes } of [
+    { name: "keeps the later entries of a log that matches it", term: SNAPSHOT.term, keptIndexes: [10, 11] },
+    { name: "discards a log that conflicts with it", term: SNAPSHOT.term + 1, keptIndexes: [] },
+  ]
+) {
+  Deno.test(`installing a snapshot ${name}`, () => {
+    const cluster = clusterWithReceiverLog({ last: 11, term, commit: 1 });
+
+    deliverChunk(cluster, { from: 1, term: 3, offset: 0 });
+    deliverChunk(cluster, { from: 1, term: 3, offset: 4 });
+
+    const { core, disk } = coreNode(cluster, RECEIVER);
+    assertEquals(core.commit, SNAPSHOT.index);
+    assertEquals(core.log.baseIndex, SNAPSHOT.index);
+    assertEquals(disk.baseIndex, SNAPSHOT.index);
+    assertEquals(core.log.entries.map(({ index }) => index), keptIndexes);
+  });
+}
+
+Deno.test("a node does not append, commit or campaign until it has installed a snapshot", () => {
+  const cluster = startCores("1 2 3");
+  const node = coreNode(cluster, RECEIVER);
+  deliverChunk(cluster, { from: 1, term: 2, offset: 0 });
   node.autoSnapshot = false;
-  deliverOne(cluster, chunk(1, 2, 4));
-  stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
-  assertEquals(node.commands.map(({ kind }) => kind), ["write_chunk", "install"]);
+  deliverChunk(cluster, { from: 1, term: 2, offset: 4 });
+  reportWritten(cluster, { nextOffset: 8 });
+  assertEquals(pendingCommands(cluster), ["write_chunk", "install"]);
 
-  const entries = [testEntry(2, 2)];
-  deliverOne(cluster, testMessage(1, 2, 2, { kind: "append", prevIndex: 1, prevTerm: 1, entries, commit: 2 }));
-  deliverOne(cluster, testMessage(1, 2, 2, { kind: "timeout_now" }));
-  elapse(cluster, 3000, [2]);
-  assertEquals([node.core.role, node.core.commit, lastIndex(node.core.log)], ["follower", 1, 1]);
+  deliverAppend(cluster, { term: 2, prevIndex: 1, entries: [testEntry(2, 2)], commit: 2 });
+  deliverOne(cluster, testMessage(1, RECEIVER, 2, { kind: "timeout_now" }));
+  elapse(cluster, 3000, [RECEIVER]);
 
-  node.commands.shift();
-  runSnapshotCommands(cluster, 2);
-  assertEquals([node.core.commit, lastIndex(node.core.log)], [9, 9]);
+  assertEquals(node.core.role, "follower");
+  assertEquals(node.core.commit, 1);
+  assertEquals(lastIndex(node.core.log), 1);
+
+  node.commands.shift(); // The write, which was reported above.
+  runSnapshotCommands(cluster, RECEIVER);
+
+  assertEquals(node.core.commit, SNAPSHOT.index);
+  assertEquals(lastIndex(node.core.log), SNAPSHOT.index);
 });
 
-Deno.test("compaction keeps trailing entries, and a bounded number more during a snapshot transfer", () => {
-  // The leader appends `more` entries after index 32 and takes a snapshot. `base` is the last compacted index.
-  const table = [
-    { sending: false, more: 10, base: 40 },
-    { sending: true, more: 10, base: 32 },
-    { sending: true, more: 25, base: 37 },
-    // An entry counts as 33 bytes.
-    { sending: false, more: 10, base: 41, trailingBytes: 65 },
-    { sending: true, more: 10, base: 32, trailingBytes: 65 },
-    { sending: true, more: 10, base: 37, maxTrailingBytes: 165 },
-  ];
-  for (const { sending, more, base, ...options } of table) {
-    const cluster = clusterWithLaggard(40, options);
-
-    coreNode(cluster, 1).autoSnapshot = !sending;
-    if (sending) deliverAll(cluster);
-    else elapse(cluster, 300);
-    elapse(cluster, 200);
-    proposeAt(cluster, 1, more);
-    deliverAll(cluster);
-    snapshotNode(cluster, 1);
-
-    assertEquals(coreAt(cluster, 1).log.baseIndex, base, JSON.stringify({ sending, more, ...options }));
-  }
-});
-
-Deno.test("only durable entries are compacted", () => {
+/** A cluster whose receiver has installed the snapshot, while its write of entries 2 to 13 is still in progress. */
+function clusterWithOvertakenWrite(): TestCluster {
   const cluster = startCores("1 2 3");
-  const leader = electNode(cluster, 1);
-  coreNode(cluster, 1).autoPersist = false;
-
-  proposeAt(cluster, 1, 10);
-  deliverAll(cluster);
-  snapshotNode(cluster, 1);
-
-  assertEquals([leader.commit, leader.log.stableIndex, leader.log.baseIndex], [12, 2, 2]);
-});
-
-Deno.test("a receiver requests the next missing chunk, and starts over in a new term", () => {
-  const cluster = startCores("1 2 3");
-  const requestedOffsets = (): number[] =>
-    cluster.sent.flatMap((item) => item.kind === "snapshot_response" ? [item.nextOffset] : []);
-
-  deliverOne(cluster, chunk(1, 2, 4));
-  assertEquals(requestedOffsets(), [0]);
-
-  deliverOne(cluster, chunk(1, 2, 0));
-  deliverOne(cluster, chunk(1, 2, 0));
-  assertEquals(requestedOffsets(), [0, 4, 4]);
-
-  coreNode(cluster, 2).autoSnapshot = false;
-  deliverOne(cluster, chunk(1, 3, 0));
-  const commands = coreNode(cluster, 2).commands.map(({ kind }) => kind);
-  assertEquals(commands, ["discard", "write_chunk"]);
-});
-
-Deno.test("a write that began before a snapshot was installed does not mark later entries as durable", () => {
-  const cluster = startCores("1 2 3");
-  const node = coreNode(cluster, 2);
-
+  const node = coreNode(cluster, RECEIVER);
   node.autoSnapshot = false;
   node.autoPersist = false;
   const entries = Array.from({ length: 12 }, (_, i) => testEntry(2 + i, 2));
-  const kind = "append";
-  deliverOne(cluster, testMessage(1, 2, 2, { kind, prevIndex: 1, prevTerm: 1, entries, commit: 1 }));
-  deliverOne(cluster, chunk(3, 3, 0));
-  stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 4 });
-  deliverOne(cluster, chunk(3, 3, 4));
-  stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
-  deliverOne(cluster, chunk(1, 4, 0));
-  stepCore(cluster, 2, { kind: "installed", snapshot: META });
-  const { log } = node.core;
-  assertEquals([log.stableIndex, lastIndex(log)], [9, 9]);
+  deliverAppend(cluster, { term: 2, prevIndex: 1, entries, commit: 1 });
 
-  const next = [testEntry(10, 3), testEntry(11, 3)];
-  deliverOne(cluster, testMessage(1, 2, 4, { kind, prevIndex: 9, prevTerm: 1, entries: next, commit: 9 }));
-  persist(cluster, 2, 1);
-  assertEquals([log.stableIndex, lastIndex(log)], [9, 11]);
+  deliverChunk(cluster, { from: 3, term: 3, offset: 0 });
+  reportWritten(cluster, { nextOffset: 4 });
+  deliverChunk(cluster, { from: 3, term: 3, offset: 4 });
+  reportWritten(cluster, { nextOffset: 8 });
+  // Yet another leader sends a chunk during the installation.
+  deliverChunk(cluster, { from: 1, term: 4, offset: 0 });
+  stepCore(cluster, RECEIVER, { kind: "installed", snapshot: SNAPSHOT });
+  return cluster;
+}
 
-  const commands = node.commands.map((command) => command.kind);
-  assertEquals(commands, ["write_chunk", "write_chunk", "install"]);
+Deno.test("a chunk that arrives while a snapshot is being installed is ignored", () => {
+  const cluster = clusterWithOvertakenWrite();
+
+  assertEquals(pendingCommands(cluster), ["write_chunk", "write_chunk", "install"]);
 });
 
-/** Member 3 needs a snapshot, which reaches to the end of the leader's log. */
-function startBehind(autoSnapshot: boolean): TestCluster {
-  const cluster = startCores("1 2 3");
-  electNode(cluster, 1);
+Deno.test("a write that began before a snapshot was installed does not mark later entries as durable", () => {
+  const cluster = clusterWithOvertakenWrite();
+  const { log } = coreAt(cluster, RECEIVER);
+  assertEquals(log.stableIndex, SNAPSHOT.index);
+  assertEquals(lastIndex(log), SNAPSHOT.index);
+  deliverAppend(cluster, { term: 4, prevIndex: 9, entries: [testEntry(10, 3), testEntry(11, 3)], commit: 9 });
 
-  isolate(cluster, 3);
-  proposeAt(cluster, 1, 5);
+  persist(cluster, RECEIVER, 1); // Only the oldest write completes.
+
+  assertEquals(log.stableIndex, SNAPSHOT.index);
+  assertEquals(lastIndex(log), 11);
+});
+
+// The leader appends `appended` entries after its snapshot at index 32, and takes another one. It normally keeps two
+// trailing entries, and up to 20 for a member that is receiving a snapshot. An entry counts as 33 bytes.
+const COMPACTIONS = [
+  { name: "keeps the trailing entries", isSending: false, appended: 10, baseIndex: 40 },
+  { name: "keeps no more than trailingBytes", isSending: false, appended: 10, trailingBytes: 65, baseIndex: 41 },
+  { name: "keeps what follows a snapshot in transfer", isSending: true, appended: 10, baseIndex: 32 },
+  { name: "exceeds trailingBytes for a transfer", isSending: true, appended: 10, trailingBytes: 65, baseIndex: 32 },
+  { name: "keeps at most maxTrailingEntries for a transfer", isSending: true, appended: 25, baseIndex: 37 },
+  {
+    name: "keeps at most maxTrailingBytes for a transfer",
+    isSending: true,
+    appended: 10,
+    maxTrailingBytes: 5 * 33,
+    baseIndex: 37,
+  },
+];
+
+for (const { name, isSending, appended, baseIndex, ...options } of COMPACTIONS) {
+  Deno.test(`compaction ${name}`, () => {
+    const cluster = clusterWithLaggard({ snapshotBytes: 40 }, options);
+    // A transfer stays in progress if the leader's disk never reads a chunk.
+    coreNode(cluster, LEADER).autoSnapshot = !isSending;
+    elapse(cluster, isSending ? 200 : 500);
+    proposeAt(cluster, LEADER, appended);
+    deliverAll(cluster);
+
+    snapshotNode(cluster, LEADER);
+
+    assertEquals(coreAt(cluster, LEADER).log.baseIndex, baseIndex);
+  });
+}
+
+Deno.test("compaction keeps committed entries that are not durable on this node yet", () => {
+  const cluster = startCores("1 2 3");
+  const leader = electNode(cluster, LEADER);
+  coreNode(cluster, LEADER).autoPersist = false;
+  proposeAt(cluster, LEADER, 10);
   deliverAll(cluster);
-  coreNode(cluster, 1).autoSnapshot = autoSnapshot;
-  snapshotNode(cluster, 1);
+
+  snapshotNode(cluster, LEADER);
+
+  assertEquals(leader.commit, 12);
+  assertEquals(leader.log.stableIndex, 2);
+  assertEquals(leader.log.baseIndex, 2);
+});
+
+/** A cluster whose laggard needs a snapshot that reaches to the end of the leader's log. */
+function clusterWithFreshSnapshot({ autoSnapshot }: { autoSnapshot: boolean }): TestCluster {
+  const cluster = startCores("1 2 3");
+  electNode(cluster, LEADER);
+
+  isolate(cluster, LAGGARD);
+  proposeAt(cluster, LEADER, 5);
+  deliverAll(cluster);
+  coreNode(cluster, LEADER).autoSnapshot = autoSnapshot;
+  snapshotNode(cluster, LEADER);
   healCluster(cluster);
   return cluster;
 }
 
-Deno.test("an unreadable snapshot is retried after a pause, and can be replaced by a newer one", () => {
-  const cluster = startBehind(false);
+/** Fails the leader's pending reads of snapshot chunks, and returns how many there were. */
+function failPendingReads(cluster: TestCluster): number {
+  const reads = coreNode(cluster, LEADER).commands.splice(0).filter((command) => command.kind === "read_chunk");
+  for (const { to, snapshot, offset } of reads) {
+    stepCore(cluster, LEADER, { kind: "chunk_read", to, snapshot, offset, data: null });
+  }
+  return reads.length;
+}
 
+Deno.test("a leader whose snapshot is unreadable", async (t) => {
+  // The steps share a cluster, and run in order.
+  const cluster = clusterWithFreshSnapshot({ autoSnapshot: false });
+  const leader = coreAt(cluster, LEADER);
   elapse(cluster, 300);
-  const { commands } = coreNode(cluster, 1);
 
-  // Fails each pending read of a chunk, and returns how many there were.
-  const reads = (): number => {
-    let count = 0;
-    for (const command of commands.splice(0)) {
-      if (command.kind !== "read_chunk") continue;
-      const { to, snapshot, offset } = command;
-      count += 1;
-      stepCore(cluster, 1, { kind: "chunk_read", to, snapshot, offset, data: null });
-    }
-    return count;
-  };
-  assertEquals(reads(), 1);
-  assertEquals(reads(), 0, "it is not read again at once");
+  await t.step("reads it again only after a pause of a second", () => {
+    assertEquals(failPendingReads(cluster), 1);
+    assertEquals(failPendingReads(cluster), 0);
 
-  elapse(cluster, 900);
-  assertEquals(reads(), 0, "nor within the pause");
+    elapse(cluster, 900);
+    assertEquals(failPendingReads(cluster), 0);
 
-  elapse(cluster, 200);
-  assertEquals(reads(), 1);
-  assert(coreAt(cluster, 1).commit > (coreAt(cluster, 1).snapshot?.index ?? 0));
+    elapse(cluster, 200);
+    assertEquals(failPendingReads(cluster), 1);
+  });
 
-  snapshotNode(cluster, 1);
-  coreNode(cluster, 1).autoSnapshot = true;
-  elapse(cluster, 1500);
-  assertEquals(coreAt(cluster, 3).commit, coreAt(cluster, 1).commit);
+  await t.step("commits an entry, so that a newer snapshot can be taken", () => {
+    assertGreater(leader.commit, present(leader.snapshot, "the snapshot").index);
+  });
+
+  await t.step("catches the follower up with the newer snapshot", () => {
+    snapshotNode(cluster, LEADER);
+    coreNode(cluster, LEADER).autoSnapshot = true;
+    elapse(cluster, 1500);
+
+    assertEquals(coreAt(cluster, LAGGARD).commit, leader.commit);
+  });
 });
 
 Deno.test("a leadership transfer continues once a snapshot has caught the target up", () => {
-  const cluster = startBehind(true);
+  const cluster = clusterWithFreshSnapshot({ autoSnapshot: true });
 
-  stepCore(cluster, 1, { kind: "transfer", target: 3 });
+  stepCore(cluster, LEADER, { kind: "transfer", target: LAGGARD });
   elapse(cluster, 900);
 
-  assertEquals(coreAt(cluster, 3).role, "leader");
+  assertEquals(coreAt(cluster, LAGGARD).role, "leader");
 });
