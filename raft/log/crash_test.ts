@@ -1,7 +1,11 @@
-// Crash safety of the file store. A fixed script of writes runs on an in-memory file system, which is copied before
-// every operation. Each copy is then crashed or corrupted, and must recover to a state that was acknowledged.
+// Crash safety of the Raft log's file store. A fixed script of writes runs on an in-memory file system, which is copied
+// before every operation. Each copy, a "crash point", is then crashed or corrupted, and must recover to a state that
+// was acknowledged.
+//
+// The hard state is Raft's term, vote and commit index. `assertHolds(stored, states, where)` asserts that a recovered
+// log is one of `states`. Lower bounds on counts only guard against a test that exercises nothing.
 
-import { assert, assertEquals, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertGreater, assertRejects } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import {
   type AcknowledgedLog,
@@ -22,43 +26,57 @@ import { DiskFullError } from "../errors.ts";
 import type { Entry, RaftLogStore, StoredLog } from "../mod.ts";
 import { CorruptLogError, StorageFailedError } from "./errors.ts";
 
-/** A short script with every kind of write to a store. */
+const SECTOR_BYTES = 512;
+
+/** A step that saves a hard state, with entries `first` to `last` of its term if they are given. */
+function append(
+  { term, commit, votedFor = 1 }: { term: number; commit: number; votedFor?: number },
+  range?: { first: number; last: number; bytes?: number },
+): StoreStep {
+  const entries = range ? storeEntries(range.first, range.last, term, range.bytes) : [];
+  return appendStep(entries, term, commit, votedFor);
+}
+
+/** A short script with every kind of write. Snapshots, compactions and resets take an index and a term. */
 function storeScript(): StoreStep[] {
   const zeros: Entry = { ...storeEntry(11, 2), data: new Uint8Array(2000) };
   return [
-    // appendStep(entries, term, commit, votedFor), with storeEntries(first, last, term, bytes).
-    appendStep([], 1, 0),
-    appendStep(storeEntries(1, 1, 1), 1, 0),
-    appendStep(storeEntries(2, 6, 1, 300), 1, 1),
-    appendStep([], 1, 4),
-    appendStep([], 1, 6),
-    appendStep(storeEntries(7, 10, 1, 200), 1, 6),
-    appendStep([], 2, 6, 0),
-    appendStep(storeEntries(8, 10, 2, 200), 2, 6),
+    // Appends, and writes that only raise the commit index, which are not synced.
+    append({ term: 1, commit: 0 }),
+    append({ term: 1, commit: 0 }, { first: 1, last: 1 }),
+    append({ term: 1, commit: 1 }, { first: 2, last: 6, bytes: 300 }),
+    append({ term: 1, commit: 4 }),
+    append({ term: 1, commit: 6 }),
+    append({ term: 1, commit: 6 }, { first: 7, last: 10, bytes: 200 }),
+    // A new term overwrites entries. One entry looks like unwritten space, and one is larger than a segment file.
+    append({ term: 2, commit: 6, votedFor: 0 }),
+    append({ term: 2, commit: 6 }, { first: 8, last: 10, bytes: 200 }),
     appendStep([zeros], 2, 8),
-    appendStep([], 2, 9),
-    appendStep(storeEntries(12, 14, 2, 600), 2, 10),
-    appendStep(storeEntries(15, 15, 2, 20_000), 2, 11),
+    append({ term: 2, commit: 9 }),
+    append({ term: 2, commit: 10 }, { first: 12, last: 14, bytes: 600 }),
+    append({ term: 2, commit: 11 }, { first: 15, last: 15, bytes: 20_000 }),
+    // Compactions, with more overwrites in between.
     snapshotStep(9, 2),
     compactStep(8, 2),
-    appendStep(storeEntries(16, 18, 2, 900), 2, 14),
-    appendStep([], 3, 14, 2),
-    appendStep(storeEntries(17, 19, 3, 900), 3, 15, 2),
-    appendStep([], 3, 17, 2),
+    append({ term: 2, commit: 14 }, { first: 16, last: 18, bytes: 900 }),
+    append({ term: 3, commit: 14, votedFor: 2 }),
+    append({ term: 3, commit: 15, votedFor: 2 }, { first: 17, last: 19, bytes: 900 }),
+    append({ term: 3, commit: 17, votedFor: 2 }),
     snapshotStep(17, 3),
     compactStep(17, 3),
-    appendStep(storeEntries(20, 22, 3, 1000), 3, 19, 2),
-    appendStep(storeEntries(21, 22, 4, 10), 4, 19, 3),
-    appendStep(storeEntries(23, 25, 4, 800), 4, 20, 3),
+    append({ term: 3, commit: 19, votedFor: 2 }, { first: 20, last: 22, bytes: 1000 }),
+    append({ term: 4, commit: 19, votedFor: 3 }, { first: 21, last: 22, bytes: 10 }),
+    append({ term: 4, commit: 20, votedFor: 3 }, { first: 23, last: 25, bytes: 800 }),
+    // A leader's snapshot replaces the log.
     snapshotStep(40, 5),
     resetStep(40, 5),
-    appendStep(storeEntries(41, 43, 5, 700), 5, 41, 3),
-    appendStep(storeEntries(44, 46, 5, 700), 5, 42, 3),
-    appendStep([], 5, 44, 3),
-    appendStep(storeEntries(47, 47, 5), 5, 46, 3),
+    append({ term: 5, commit: 41, votedFor: 3 }, { first: 41, last: 43, bytes: 700 }),
+    append({ term: 5, commit: 42, votedFor: 3 }, { first: 44, last: 46, bytes: 700 }),
+    append({ term: 5, commit: 44, votedFor: 3 }),
+    append({ term: 5, commit: 46, votedFor: 3 }, { first: 47, last: 47 }),
     snapshotStep(44, 5),
     compactStep(43, 5),
-    appendStep(storeEntries(48, 49, 5, 500), 5, 47, 3),
+    append({ term: 5, commit: 47, votedFor: 3 }, { first: 48, last: 49, bytes: 500 }),
   ];
 }
 
@@ -74,7 +92,7 @@ function acknowledgedLogsOf(steps: readonly StoreStep[]): AcknowledgedLog[] {
 }
 
 /** Appends to a recovered store. Returns the state that the store must have after another power loss. */
-async function assertStillWritable(store: RaftLogStore, stored: StoredLog): Promise<StoredLog> {
+async function appendMore(store: RaftLogStore, stored: StoredLog): Promise<StoredLog> {
   const last = stored.baseIndex + stored.entries.length;
   const term = stored.hardState.term + 1;
   const hardState = { term, votedFor: 9, commit: stored.hardState.commit };
@@ -88,19 +106,18 @@ interface CrashPoint {
   readonly files: MemoryFileSystem;
   /** How many steps were acknowledged. */
   readonly acknowledged: number;
-  readonly opened: boolean;
 }
 
 const STEPS = storeScript();
 const EXPECTED_STATES = acknowledgedLogsOf(STEPS);
+const FINAL_STATE = present(EXPECTED_STATES.at(-1), "the final state");
 
 /** Runs the script, and copies the disk before each operation. */
 async function recordCrashPoints(): Promise<CrashPoint[]> {
   const points: CrashPoint[] = [];
   let acknowledged = 0;
-  let opened = false;
   const record = (): void => {
-    points.push({ files: files.fork(), acknowledged, opened });
+    points.push({ files: files.fork(), acknowledged });
   };
   const files: MemoryFileSystem = new MemoryFileSystem({
     before: ({ kind }) => {
@@ -109,7 +126,6 @@ async function recordCrashPoints(): Promise<CrashPoint[]> {
   });
   const store = scriptStore(files);
   await store.open(TEST_IDENTITY);
-  opened = true;
   for (const step of STEPS) {
     await step.run(store);
     acknowledged++;
@@ -120,10 +136,15 @@ async function recordCrashPoints(): Promise<CrashPoint[]> {
   return points;
 }
 
+/** Runs the script, and returns the disk after the store was closed. */
+async function diskAfterCleanStop(): Promise<MemoryFileSystem> {
+  const points = await recordCrashPoints();
+  return present(points.at(-1), "the last crash point").files;
+}
+
 /** The states that recovery may find: the acknowledged one, or the one after the step in progress. */
-function allowedStates(point: CrashPoint): AcknowledgedLog[] {
-  const index = point.acknowledged;
-  return EXPECTED_STATES.slice(index, index + 2);
+function allowedStates({ acknowledged }: { acknowledged: number }): AcknowledgedLog[] {
+  return EXPECTED_STATES.slice(acknowledged, acknowledged + 2);
 }
 
 /** What a crash does to unsynced data and directory entries. The random outcomes are repeated. */
@@ -131,6 +152,7 @@ const PLANS: readonly CrashPlan[] = (["lost", "kept", "prefix", "prefix", "secto
   .flatMap((writes) => (["lost", "kept", "some"] as const).map((names) => ({ writes, names })));
 
 const TORN: CrashPlan = { writes: "sectors", names: "some" };
+const ONLY_SYNCED: CrashPlan = { writes: "lost", names: "lost" };
 
 /** Asserts that the store recovers to one of `states`, and that it can be written to afterwards. */
 async function assertSurvives(
@@ -142,10 +164,9 @@ async function assertSurvives(
   const stored = await store.open(TEST_IDENTITY);
   assertHolds(stored, states, where);
   await assertSnapshotReads(store, stored);
-  const expected = await assertStillWritable(store, stored);
+  const expected = await appendMore(store, stored);
   // Crash without closing the store, so that only synced data survives.
-  const random = seededRandom(1);
-  const after = files.crash({ writes: "lost", names: "lost" }, random);
+  const after = files.crash(ONLY_SYNCED, seededRandom(1));
   const again = scriptStore(after);
   assertSame(await again.open(TEST_IDENTITY), expected);
   await again.close();
@@ -154,40 +175,47 @@ async function assertSurvives(
 
 Deno.test("a crash before any operation loses nothing acknowledged, however writes tear", async () => {
   const points = await recordCrashPoints();
-  assert(points.length > 150, `${points.length} moments`);
+  assertGreater(points.length, 150);
+
   for (const [index, point] of points.entries()) {
     for (const [variant, plan] of PLANS.entries()) {
-      const random = seededRandom(index * 100 + variant);
-      const where = `moment ${index}, ${plan.writes}, ${plan.names} (${variant})`;
-      const files = point.files.crash(plan, random);
+      const files = point.files.crash(plan, seededRandom(index * 100 + variant));
+
+      const where = `crash point ${index}, ${plan.writes}, ${plan.names} (${variant})`;
       await assertSurvives(files, allowedStates(point), where);
     }
   }
 });
 
+/** Crashes and recovers a disk. Returns the disks that a second crash would leave, before each write of the repair. */
+async function crashDuringRecovery(point: CrashPoint, seed: number): Promise<MemoryFileSystem[]> {
+  const random = seededRandom(seed);
+  const disks: MemoryFileSystem[] = [];
+  const files: MemoryFileSystem = point.files.crash(TORN, random, {
+    before: ({ kind }) => {
+      if (kind === "read") return;
+      disks.push(files.crash(TORN, random), files.crash({ writes: "prefix", names: "some" }, random));
+    },
+  });
+  const store = scriptStore(files);
+  await store.open(TEST_IDENTITY);
+  const duringRecovery = [...disks];
+  await store.close();
+  return duringRecovery;
+}
+
 Deno.test("a second crash during recovery loses nothing", async () => {
   const points = await recordCrashPoints();
+
+  // Every third crash point, to keep the test fast.
   for (let index = 0; index < points.length; index += 3) {
-    const point = present(points[index], "moment");
-    const random = seededRandom(index);
-    const duringRecovery: MemoryFileSystem[] = [];
-    const files: MemoryFileSystem = point.files.crash(TORN, random, {
-      before: ({ kind }) => {
-        if (kind === "read") return;
-        for (const writes of ["sectors", "prefix"] as const) {
-          duringRecovery.push(files.crash({ writes, names: "some" }, random));
-        }
-      },
-    });
-    const store = scriptStore(files);
+    const point = present(points[index], "a crash point");
 
-    await store.open(TEST_IDENTITY);
-    const repaired = duringRecovery.splice(0);
+    const disks = await crashDuringRecovery(point, index);
 
-    for (const [step, disk] of repaired.entries()) {
+    for (const [step, disk] of disks.entries()) {
       await assertSurvives(disk, allowedStates(point), `crash point ${index}, repair step ${step}`);
     }
-    await store.close();
   }
 });
 
@@ -212,7 +240,7 @@ Deno.test("a flipped bit in acknowledged data is reported as corruption, never t
 
   // The strides sample crash points and offsets, to keep the test fast.
   for (let index = 9; index < points.length; index += 17) {
-    const point = present(points[index], "moment");
+    const point = present(points[index], "a crash point");
     const random = seededRandom(index);
     const disk = point.files.crash({ writes: "lost", names: "kept" }, random);
     for (const name of await disk.list()) {
@@ -228,50 +256,61 @@ Deno.test("a flipped bit in acknowledged data is reported as corruption, never t
     }
   }
 
-  assert(refused > tried / 8, `${refused} of ${tried} were refused`);
+  assertGreater(refused, tried / 8);
 });
 
+/** Returns a copy of a disk in which one sector of a file is zeroed. */
+async function withZeroedSector(disk: MemoryFileSystem, name: string, offset: number): Promise<MemoryFileSystem> {
+  const files = disk.fork();
+  const file = await files.open(name);
+  await file.write(offset, new Uint8Array(Math.min(SECTOR_BYTES, disk.content(name).length - offset)));
+  file.close();
+  return files;
+}
+
 Deno.test("after a clean stop, a zeroed sector is reported as corruption unless it held no data", async () => {
-  const points = await recordCrashPoints();
-  const disk = present(points.at(-1), "moment").files;
-  const states = EXPECTED_STATES.slice(-1);
+  const disk = await diskAfterCleanStop();
   let refused = 0;
 
   for (const name of await disk.list()) {
-    const bytes = disk.content(name);
-    for (let index = 0; index < bytes.length; index += 512) {
-      const files = disk.fork();
-      const file = await files.open(name);
-      await file.write(index, new Uint8Array(Math.min(512, bytes.length - index)));
-      file.close();
-      const stored = await openOrRefuse(files);
+    for (let offset = 0; offset < disk.content(name).length; offset += SECTOR_BYTES) {
+      const stored = await openOrRefuse(await withZeroedSector(disk, name, offset));
+
       if (stored === null) refused++;
-      else assertHolds(stored, states, `${name} without sector at ${index}`);
+      else assertHolds(stored, [FINAL_STATE], `${name} without sector at ${offset}`);
     }
   }
 
-  assert(refused > 5, `${refused} were refused`);
+  assertGreater(refused, 5);
 });
 
 Deno.test("open() writes nothing when it finds corruption", async () => {
-  const points = await recordCrashPoints();
-  const disk = present(points.at(-1), "moment").files;
+  const disk = await diskAfterCleanStop();
   const name = present((await disk.list()).sort()[0], "first segment");
-
+  // Byte 700 is among the records, which follow a header of 512 bytes.
   disk.flipBit(name, 700, 3);
   const operations: FileOperation[] = [];
-  const files = disk.fork({
-    before: (operation) => {
-      operations.push(operation);
-    },
-  });
+  const files = disk.fork({ before: (operation) => void operations.push(operation) });
+
   const error = await assertRejects(() => scriptStore(files).open(TEST_IDENTITY), CorruptLogError);
 
   assertEquals(error.file, `dir/${name}`);
-  assert(operations.every(({ kind }) => kind === "read"));
+  assertEquals(operations.filter(({ kind }) => kind !== "read"), []);
 });
 
-/** Runs the script on a disk that fails at one operation. */
+/** A disk on which one operation fails. Operations are numbered from 0, and reads do not count. */
+function diskFailingAt(failingOperation: number): MemoryFileSystem {
+  let operation = -1;
+  return new MemoryFileSystem({
+    before: ({ kind, name }) => {
+      if (kind === "read") return;
+      operation += 1;
+      if (operation === failingOperation) throw new Error(`Planted failure of ${kind} ${name}`);
+    },
+  });
+}
+
+/** Runs the script until it fails, and asserts that a store whose storage has failed accepts no more writes. */
 async function runUntilFailure(files: MemoryFileSystem): Promise<{ acknowledged: number; failed: boolean }> {
   const store = scriptStore(files);
   let acknowledged = 0;
@@ -298,91 +337,100 @@ async function runUntilFailure(files: MemoryFileSystem): Promise<{ acknowledged:
   }
 }
 
-Deno.test("an I/O error stops the store, and a restart recovers everything acknowledged", async () => {
+Deno.test("an I/O error at any operation loses nothing acknowledged", async () => {
   const points = await recordCrashPoints();
   let failures = 0;
 
-  for (let index = 0; index < points.length; index++) {
-    let count = 0;
-    const files = new MemoryFileSystem({
-      before: ({ kind, name }) => {
-        if (kind !== "read" && count++ === index) {
-          throw new Error(`Planted failure of ${kind} ${name}`);
-        }
-      },
-    });
-    const { acknowledged, failed } = await runUntilFailure(files);
+  for (const index of points.keys()) {
+    const files = diskFailingAt(index);
 
-    if (failed) failures++;
-    const states = EXPECTED_STATES.slice(acknowledged, acknowledged + 2);
-    const where = `failure ${index} after step ${acknowledged}`;
-    await assertSurvives(files.fork(), states, `${where}, restart`);
+    const outcome = await runUntilFailure(files);
 
-    const lost: CrashPlan = { writes: "lost", names: "lost" };
-    const after = files.crash(lost, seededRandom(index));
-    await assertSurvives(after, states, `${where}, crash`);
+    if (outcome.failed) failures++;
+    const where = `failure ${index} after step ${outcome.acknowledged}`;
+    await assertSurvives(files.fork(), allowedStates(outcome), `${where}, restart`);
+    await assertSurvives(files.crash(ONLY_SYNCED, seededRandom(index)), allowedStates(outcome), `${where}, crash`);
   }
 
-  assert(failures > 60, `${failures} failures reached a caller`);
+  assertGreater(failures, 60);
 });
 
-Deno.test("a full disk refuses a step, and the step succeeds once there is space", async () => {
-  let refusals = 0;
-  for (let full = 1; full < STEPS.length; full++) {
-    const files = new MemoryFileSystem();
-    const store = scriptStore(files);
-
-    await store.open(TEST_IDENTITY);
-    for (const [index, step] of STEPS.entries()) {
-      if (index === full) files.capacityBytes = 0;
-      try {
-        await step.run(store);
-      } catch (error) {
-        if (!(error instanceof DiskFullError)) throw error;
-        refusals++;
-        files.capacityBytes = Infinity;
-        await step.run(store);
-      }
-    }
-    files.capacityBytes = Infinity;
-    await store.close();
-    const again = scriptStore(files);
-    const state = present(EXPECTED_STATES.at(-1), "truth");
-
-    assertHolds(await again.open(TEST_IDENTITY), [state], `full at ${full}`);
-    await again.close();
-  }
-
-  assert(refusals > 20, `${refusals} refusals`);
-});
-
-Deno.test("a full disk still accepts a vote and a compaction, which frees space", async () => {
-  const files = new MemoryFileSystem({ capacityBytes: 5 * 8 * 1024 });
+/** Runs the script on a disk that is full from `fullAtStep` until it refuses a step. Returns the number of refusals. */
+async function runWithFullDisk(files: MemoryFileSystem, fullAtStep: number): Promise<number> {
   const store = scriptStore(files);
-
   await store.open(TEST_IDENTITY);
+  let refusals = 0;
+  for (const [index, step] of STEPS.entries()) {
+    if (index === fullAtStep) files.capacityBytes = 0;
+    try {
+      await step.run(store);
+    } catch (error) {
+      if (!(error instanceof DiskFullError)) throw error;
+      refusals++;
+      files.capacityBytes = Infinity;
+      await step.run(store);
+    }
+  }
+  files.capacityBytes = Infinity;
+  await store.close();
+  return refusals;
+}
+
+Deno.test("a write that a full disk refused can be repeated once there is space", async () => {
+  let refusals = 0;
+
+  for (let fullAtStep = 1; fullAtStep < STEPS.length; fullAtStep++) {
+    const files = new MemoryFileSystem();
+
+    refusals += await runWithFullDisk(files, fullAtStep);
+
+    const store = scriptStore(files);
+    assertHolds(await store.open(TEST_IDENTITY), [FINAL_STATE], `full at ${fullAtStep}`);
+    await store.close();
+  }
+
+  assertGreater(refusals, 20);
+});
+
+Deno.test("a store on a full disk", async (t) => {
+  // The steps share a store, and run in order. The disk fits five segment files.
+  const store = scriptStore(new MemoryFileSystem({ capacityBytes: 5 * 8 * 1024 }));
+  await store.open(TEST_IDENTITY);
+  // A compaction needs a snapshot that covers it.
   await writeSnapshot(store, 1_000, 1, 10);
   let hardState = { term: 1, votedFor: 1, commit: 0 };
-  let last = 0;
-  const more = async (): Promise<void> => {
-    await store.append({ hardState, entries: storeEntries(last + 1, last + 1, 1) });
-    last++;
-  };
-  const refused = async (): Promise<void> => {
-    for (let count = 0; count < 1000; count++) await more();
+  let lastIndex = 0;
+  const appendEntry = async (): Promise<void> => {
+    await store.append({ hardState, entries: [storeEntry(lastIndex + 1, 1)] });
+    lastIndex++;
   };
 
-  await assertRejects(() => refused(), DiskFullError);
-  await assertRejects(() => more(), DiskFullError);
-  hardState = { term: 2, votedFor: 3, commit: last };
-  await store.append({ hardState, entries: [] });
-  await store.compact(last, 1);
-  await more();
+  await t.step("keeps refusing entries", async () => {
+    await assertRejects(async () => {
+      for (let count = 0; count < 1000; count++) await appendEntry();
+    }, DiskFullError);
+
+    await assertRejects(appendEntry, DiskFullError);
+  });
+
+  await t.step("still accepts a vote", async () => {
+    hardState = { term: 2, votedFor: 3, commit: lastIndex };
+
+    await store.append({ hardState, entries: [] });
+  });
+
+  await t.step("accepts entries again after a compaction", async () => {
+    await store.compact(lastIndex, 1);
+
+    await appendEntry();
+  });
+
   await store.close();
 });
 
 Deno.test("a new store is empty", async () => {
   const store = scriptStore(new MemoryFileSystem());
+
   const stored = await store.open(TEST_IDENTITY);
 
   assertHolds(stored, [NEW_STORE_LOG], "new");

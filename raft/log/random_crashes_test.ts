@@ -1,7 +1,10 @@
-// Runs random writes against the file store, cuts the power at a random operation, and checks the recovery. Each seed
-// goes through several crashes on the same disk.
+// Runs random writes against the Raft log's file store, cuts the power at a random operation, and checks the recovery.
+// Each seed goes through several crashes on the same in-memory disk.
+//
+// An `AcknowledgedLog` is the model of what the store has promised to keep. A `StoreStep` is one write: `run()`
+// performs it on the store, and `after()` on the model. The hard state is Raft's term, vote and commit index.
 
-import { assert } from "@std/assert";
+import { assertGreater } from "@std/assert";
 import { present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import {
   type AcknowledgedLog,
@@ -21,8 +24,8 @@ import type { Entry } from "../core/mod.ts";
 import type { StoredLog } from "../ports.ts";
 
 const SEEDS = 200;
-const CRASHES = 8;
-const STEPS = 14;
+const CRASHES_PER_SEED = 8;
+const MAX_STEPS_PER_RUN = 14;
 
 class PowerLost extends Error {}
 
@@ -31,16 +34,18 @@ function between(random: Random, low: number, high: number): number {
   return low + randomBelow(random, high - low + 1);
 }
 
+/** Appends one to four entries, sometimes in a new term or over uncommitted ones. */
 function randomAppend(random: Random, state: AcknowledgedLog): StoreStep {
   const { hardState, log, base } = state;
   const newTerm = random.next() < 0.2;
   const term = Math.max(1, hardState.term + (newTerm ? 1 : 0));
   const votedFor = term > hardState.term ? 0 : hardState.votedFor;
-  const floor = Math.max(hardState.commit, base) + 1;
-  const first = random.next() < 0.7 ? log.length + 1 : between(random, floor, log.length + 1);
+  const firstUncommitted = Math.max(hardState.commit, base) + 1;
+  const first = random.next() < 0.7 ? log.length + 1 : between(random, firstUncommitted, log.length + 1);
   const count = between(random, 1, 4);
   const entries: Entry[] = [];
   for (let index = first; index < first + count; index++) {
+    // A few entries are larger than a segment file, and some are all zeros, like unwritten space.
     const size = randomBelow(random, random.next() < 0.05 ? 12_000 : 900);
     const entry = storeEntry(index, term, size);
     if (random.next() < 0.2) entry.data.fill(0);
@@ -50,6 +55,7 @@ function randomAppend(random: Random, state: AcknowledgedLog): StoreStep {
   return appendStep(entries, term, commit, votedFor);
 }
 
+/** Votes in a new term, or raises the commit index. */
 function randomHardState(random: Random, state: AcknowledgedLog): StoreStep {
   const { term, votedFor, commit } = state.hardState;
   if (random.next() < 0.4) {
@@ -59,6 +65,7 @@ function randomHardState(random: Random, state: AcknowledgedLog): StoreStep {
   return appendStep([], term, later, votedFor);
 }
 
+/** Takes a snapshot. Null if nothing was committed since the last one. */
 function randomSnapshot(random: Random, state: AcknowledgedLog): StoreStep | null {
   const { snapshot, hardState, log } = state;
   if (hardState.commit <= snapshot) return null;
@@ -67,6 +74,7 @@ function randomSnapshot(random: Random, state: AcknowledgedLog): StoreStep | nul
   return term === undefined ? null : snapshotStep(index, term);
 }
 
+/** Compacts the log. Null if the snapshot covers none of it. */
 function randomCompact(random: Random, state: AcknowledgedLog): StoreStep | null {
   const { snapshot, base, log } = state;
   const highest = Math.min(snapshot, log.length);
@@ -76,6 +84,7 @@ function randomCompact(random: Random, state: AcknowledgedLog): StoreStep | null
   return term === undefined ? null : compactStep(index, term);
 }
 
+/** Installs a leader's snapshot, which is beyond the end of the log. */
 function randomInstall(random: Random, state: AcknowledgedLog): StoreStep {
   const index = state.log.length + between(random, 1, 5);
   const write = snapshotStep(index, state.hardState.term);
@@ -89,17 +98,14 @@ function randomInstall(random: Random, state: AcknowledgedLog): StoreStep {
   };
 }
 
+/** Picks a step. Most are appends, which also replace a step that is not possible now. */
 function randomStep(random: Random, state: AcknowledgedLog): StoreStep {
   const roll = random.next();
   if (roll < 0.2) return randomHardState(random, state);
-  const step = roll < 0.3
-    ? randomSnapshot(random, state)
-    : roll < 0.4
-    ? randomCompact(random, state)
-    : roll < 0.43
-    ? randomInstall(random, state)
-    : null;
-  return step ?? randomAppend(random, state);
+  if (roll < 0.3) return randomSnapshot(random, state) ?? randomAppend(random, state);
+  if (roll < 0.4) return randomCompact(random, state) ?? randomAppend(random, state);
+  if (roll < 0.43) return randomInstall(random, state);
+  return randomAppend(random, state);
 }
 
 /** The expected state after a recovery, which makes everything that it found durable. */
@@ -113,8 +119,11 @@ function recoveredState(stored: StoredLog, state: AcknowledgedLog): Acknowledged
   };
 }
 
-/** Runs random steps until the power fails. Returns the states that the next recovery may find. */
-async function runUntilPowerLoss(
+/**
+ * Asserts that the store recovers to one of the `allowed` states, and then runs random steps until the power fails.
+ * Returns the states that the next recovery may find.
+ */
+async function recoverAndRun(
   files: MemoryFileSystem,
   allowed: readonly AcknowledgedLog[],
   random: Random,
@@ -127,11 +136,13 @@ async function runUntilPowerLoss(
     let state = recoveredState(stored, assertHolds(stored, allowed, where));
     candidates = [state];
     await assertSnapshotReads(store, stored);
-    for (let count = 0; count < STEPS; count++) {
+    for (let count = 0; count < MAX_STEPS_PER_RUN; count++) {
       const step = randomStep(random, state);
-      candidates = [state, step.after(state)];
+      const next = step.after(state);
+      // A step that is interrupted may or may not have taken effect.
+      candidates = [state, next];
       await step.run(store);
-      state = present(candidates[1], "truth");
+      state = next;
       candidates = [state];
     }
     await store.close();
@@ -142,33 +153,40 @@ async function runUntilPowerLoss(
   return candidates;
 }
 
+/** Returns a hook for the disk that allows this many operations other than reads, and fails the rest. */
 function losePowerAfter(operations: number): (operation: FileOperation) => void {
   let left = operations;
   return ({ kind }) => {
-    if (kind !== "read" && left-- <= 0) throw new PowerLost();
+    if (kind === "read") return;
+    if (left === 0) throw new PowerLost();
+    left -= 1;
   };
 }
 
+/** Picks which unsynced writes and which unsynced file names survive a crash. */
 function randomPlan(random: Random): CrashPlan {
-  const writes = ["lost", "kept", "prefix", "sectors"] as const;
-  const names = ["lost", "kept", "some"] as const;
-  return { writes: writes[randomBelow(random, 4)] ?? "lost", names: names[randomBelow(random, 3)] ?? "lost" };
+  const pick = <T>(choices: readonly T[]): T => present(choices[randomBelow(random, choices.length)], "a choice");
+  return { writes: pick(["lost", "kept", "prefix", "sectors"]), names: pick(["lost", "kept", "some"]) };
+}
+
+/** Crashes one disk repeatedly, and checks each recovery. Returns how many entries the log has reached. */
+async function assertSurvivesCrashes(seed: number): Promise<number> {
+  const random = seededRandom(seed);
+  let files = new MemoryFileSystem({ before: losePowerAfter(60) });
+  let allowed: readonly AcknowledgedLog[] = [NEW_STORE_LOG];
+  for (let crash = 0; crash < CRASHES_PER_SEED; crash++) {
+    allowed = await recoverAndRun(files, allowed, random, `seed ${seed}, after ${crash} crashes`);
+    const before = losePowerAfter(between(random, 1, 70));
+    files = files.crash(randomPlan(random), random, { before });
+  }
+  return allowed[0]?.log.length ?? 0;
 }
 
 Deno.test("random runs with many crashes lose nothing acknowledged", async () => {
-  let longest = 0;
-  for (let seed = 1; seed <= SEEDS; seed++) {
-    const random = seededRandom(seed);
-    let files = new MemoryFileSystem({ before: losePowerAfter(60) });
-    let allowed: readonly AcknowledgedLog[] = [NEW_STORE_LOG];
-    for (let crash = 0; crash < CRASHES; crash++) {
-      const where = `seed ${seed}, life ${crash}`;
-      allowed = await runUntilPowerLoss(files, allowed, random, where);
-      const before = losePowerAfter(between(random, 1, 70));
-      files = files.crash(randomPlan(random), random, { before });
-    }
-    longest = Math.max(longest, allowed[0]?.log.length ?? 0);
-  }
+  const logLengths: number[] = [];
 
-  assert(longest > 40, `the longest log had ${longest} entries`);
+  for (let seed = 1; seed <= SEEDS; seed++) logLengths.push(await assertSurvivesCrashes(seed));
+
+  // Runs that always crashed before they wrote anything would prove nothing.
+  assertGreater(Math.max(...logLengths), 40);
 });

@@ -1,4 +1,10 @@
-import { assert, assertEquals, assertThrows } from "@std/assert";
+// The records of the Raft log's segment files. A batch record holds entries and a hard state (term, vote and commit
+// index). A compact or reset record holds the log's new base, the position after which it starts.
+//
+// Segments are preallocated with zeros. Recovery must tell a "torn" record, whose write was interrupted and which can
+// be dropped, from a "damaged" one, which was complete and may have been acknowledged.
+
+import { assert, assertEquals, assertNotEquals, assertThrows } from "@std/assert";
 import { dataViewOf, InvariantError, seededRandom } from "../../base/mod.ts";
 import { storeEntries, storeEntry } from "../../tests/kits/raft/file/store_kit.ts";
 import type { HardState } from "../core/mod.ts";
@@ -17,7 +23,12 @@ import {
 
 /** Where the records are written: the segment, the offset, and how far the segment was synced. */
 const POSITION = { sequence: 3, offset: 544, durable: 512 };
+/** Here and below, large numbers check that no field is cut to 32 bits. */
 const HARD_STATE: HardState = { term: 2 ** 40 + 5, votedFor: 3, commit: 9 };
+const SECTOR_BYTES = 512;
+const RECORD_ALIGNMENT = 32;
+/** These bytes of a record's header hold nothing, and are not read. */
+const UNUSED_HEADER_BYTES = [28, 29, 30];
 
 /** Puts a record where it belongs in an otherwise empty segment. */
 function inSegment(record: Uint8Array, size = 64 * 1024): Uint8Array {
@@ -26,10 +37,16 @@ function inSegment(record: Uint8Array, size = 64 * 1024): Uint8Array {
   return bytes;
 }
 
-function stateAt(bytes: Uint8Array): string {
-  return inspectRecord(bytes, dataViewOf(bytes), POSITION.offset, POSITION.sequence).state;
+function inspect(segment: Uint8Array, { offset, sequence } = POSITION): ReturnType<typeof inspectRecord> {
+  return inspectRecord(segment, dataViewOf(segment), offset, sequence);
 }
 
+/** Turns the entries' data into arrays, so that the kind of byte array does not matter to a comparison. */
+function comparable(entries: LogBatch["entries"]): unknown[] {
+  return entries.map((entry) => ({ ...entry, data: [...entry.data] }));
+}
+
+// The builders take (index, term, bytes) and (first index, last index, term, bytes).
 const ZEROS = { ...storeEntry(7, 2), data: new Uint8Array(3000) };
 const BATCHES: readonly (readonly [string, LogBatch])[] = [
   ["only a hard state", { hardState: HARD_STATE, entries: [] }],
@@ -50,106 +67,129 @@ const BATCHES: readonly (readonly [string, LogBatch])[] = [
 
 for (const [contents, batch] of BATCHES) {
   Deno.test(`a batch of ${contents} survives encoding and decoding`, () => {
-    const record = encodeBatch(batch, POSITION);
-    assertEquals(record.length, batchBytes(batch));
-    assertEquals(record.length % 32, 0);
+    const segment = inSegment(encodeBatch(batch, POSITION));
 
-    const bytes = inSegment(record);
-    const inspection = inspectRecord(bytes, dataViewOf(bytes), POSITION.offset, POSITION.sequence);
+    const decoded = decodeBatch(segment, dataViewOf(segment), POSITION.offset);
+
+    assertEquals(decoded.hardState, batch.hardState);
+    assertEquals(comparable(decoded.entries), comparable(batch.entries));
+  });
+
+  Deno.test(`a batch of ${contents} has the aligned size that batchBytes() predicts`, () => {
+    const record = encodeBatch(batch, POSITION);
+
+    assertEquals(record.length, batchBytes(batch));
+    assertEquals(record.length % RECORD_ALIGNMENT, 0);
+  });
+
+  Deno.test(`inspectRecord() reads the header of a batch of ${contents}`, () => {
+    const record = encodeBatch(batch, POSITION);
+
+    const inspection = inspect(inSegment(record));
+
     assert(inspection.state === "record");
     assertEquals(inspection.header.durable, POSITION.durable);
     assertEquals(inspection.header.sizeBytes, record.length);
-
-    const read = decodeBatch(bytes, dataViewOf(bytes), POSITION.offset);
-    assertEquals(read.hardState, batch.hardState);
-
-    const plain = (list: LogBatch["entries"]): unknown[] => list.map((entry) => ({ ...entry, data: [...entry.data] }));
-    assertEquals(plain(read.entries), plain(batch.entries));
   });
 
-  Deno.test(`any flipped bit in a batch of ${contents} is distinguished from a torn write`, () => {
+  Deno.test(`any flipped bit in a batch of ${contents} is reported as damage`, () => {
     const record = encodeBatch(batch, POSITION);
-    for (let bit = 0; bit < record.length * 8; bit++) {
-      const byte = bit >> 3;
 
-      // These bytes of the header hold nothing and are not read.
-      if (byte > 27 && byte < 31) continue;
-      const bytes = inSegment(record);
-      const at = POSITION.offset + byte;
-      bytes[at] = (bytes[at] ?? 0) ^ (1 << (bit & 7));
+    for (const [at, byte] of record.entries()) {
+      if (UNUSED_HEADER_BYTES.includes(at)) continue;
+      for (let bit = 0; bit < 8; bit++) {
+        const flipped = record.with(at, byte ^ (1 << bit));
 
-      assertEquals(stateAt(bytes), "damaged", `bit ${bit}`);
+        assertEquals(inspect(inSegment(flipped)).state, "damaged", `byte ${at}, bit ${bit}`);
+      }
     }
   });
 
-  Deno.test(`a batch of ${contents} that is torn at any byte or sector is not reported as damaged`, () => {
+  Deno.test(`a batch of ${contents} that is cut off at any byte is not reported as damaged`, () => {
     const record = encodeBatch(batch, POSITION);
+
     for (let end = 0; end < record.length; end++) {
-      const state = stateAt(inSegment(record.subarray(0, end)));
+      const { state } = inspect(inSegment(record.subarray(0, end)));
+
       assert(state === "torn" || state === "blank", `${state} at ${end}`);
     }
+  });
+
+  Deno.test(`a batch of ${contents} that lacks random sectors is not reported as damaged`, () => {
+    const record = encodeBatch(batch, POSITION);
     const random = seededRandom(4);
+
     for (let round = 0; round < 200; round++) {
-      const bytes = inSegment(record);
-      let sector = 512;
-      for (; sector < trailingZerosStart(bytes, 0); sector += 512) {
-        if (random.next() < 0.4) bytes.fill(0, sector, sector + 512);
+      const segment = inSegment(record);
+      for (let start = SECTOR_BYTES; start < trailingZerosStart(segment, 0); start += SECTOR_BYTES) {
+        if (random.next() < 0.4) segment.fill(0, start, start + SECTOR_BYTES);
       }
-      assert(stateAt(bytes) !== "damaged", `round ${round}`);
+
+      assertNotEquals(inspect(segment).state, "damaged", `round ${round}`);
     }
   });
 }
 
-Deno.test("a torn record that is partly zeroed is not reported as damaged", () => {
+Deno.test("a torn record whose beginning is zeroed is not reported as damaged", () => {
   const record = encodeBatch({ hardState: null, entries: [ZEROS] }, POSITION);
+  // The last byte was never written.
   record[record.length - 1] = 0;
+
   for (let end = 0; end <= record.length; end++) {
-    const state = stateAt(inSegment(record.fill(0, 0, end)));
+    record.fill(0, 0, end);
+    const { state } = inspect(inSegment(record));
+
     assert(state === "torn" || state === "blank", `${state} at ${end}`);
   }
 });
 
-Deno.test("compact and reset records survive encoding and decoding", () => {
-  const base = { index: 2 ** 50 + 1, term: 2 ** 35 };
-  for (const kind of ["compact", "reset"] as const) {
-    const record = encodeBase(kind, base, POSITION);
-    assertEquals(record.length, BASE_RECORD_BYTES);
+for (const kind of ["compact", "reset"] as const) {
+  Deno.test(`a ${kind} record survives encoding and decoding`, () => {
+    const base = { index: 2 ** 50 + 1, term: 2 ** 35 };
 
-    const bytes = inSegment(record);
-    const inspection = inspectRecord(bytes, dataViewOf(bytes), POSITION.offset, POSITION.sequence);
-    assert(inspection.state === "record" && inspection.header.kind === kind);
-    assertEquals(decodeBase(dataViewOf(bytes), POSITION.offset), base);
-  }
-});
+    const record = encodeBase(kind, base, POSITION);
+    const segment = inSegment(record);
+    const inspection = inspect(segment);
+
+    assertEquals(record.length, BASE_RECORD_BYTES);
+    assert(inspection.state === "record");
+    assertEquals(inspection.header.kind, kind);
+    assertEquals(decodeBase(dataViewOf(segment), POSITION.offset), base);
+  });
+}
 
 Deno.test("a record is valid only at the segment and offset where it was written", () => {
   const record = encodeBase("reset", { index: 1, term: 1 }, POSITION);
-  const bytes = new Uint8Array(4096);
+  const otherOffset = { ...POSITION, offset: 1024 };
+  const otherSegment = { ...POSITION, sequence: POSITION.sequence + 1 };
+  const segment = inSegment(record, 4096);
+  segment.set(record, otherOffset.offset);
 
-  bytes.set(record, POSITION.offset);
-  bytes.set(record, 1024);
-  const view = dataViewOf(bytes);
-
-  assertEquals(inspectRecord(bytes, view, 1024, POSITION.sequence).state, "damaged");
-  assertEquals(inspectRecord(bytes, view, POSITION.offset, POSITION.sequence + 1).state, "damaged");
-  assertEquals(inspectRecord(bytes, view, POSITION.offset, POSITION.sequence).state, "record");
+  assertEquals(inspect(segment, POSITION).state, "record");
+  assertEquals(inspect(segment, otherOffset).state, "damaged");
+  assertEquals(inspect(segment, otherSegment).state, "damaged");
 });
 
-Deno.test("encodeBatch() refuses an entry over the limit, and a gap", () => {
+Deno.test("encodeBatch() refuses an entry over the limit", () => {
   const large = { ...storeEntry(1, 1), data: new Uint8Array(MAX_RECORD_ENTRY_BYTES + 1) };
-  const batch = { hardState: null, entries: [large] };
-  assertThrows(() => encodeBatch(batch, POSITION), RangeError);
 
-  const gap = { hardState: null, entries: [storeEntry(1, 1), storeEntry(3, 1)] };
-  assertThrows(() => encodeBatch(gap, POSITION), InvariantError);
+  assertThrows(() => encodeBatch({ hardState: null, entries: [large] }, POSITION), RangeError);
 });
 
-Deno.test("trailingZerosStart() finds the last byte that is not zero, wherever a view begins", () => {
-  for (let start = 0; start < 9; start++) {
+Deno.test("encodeBatch() refuses a gap between entries", () => {
+  const entries = [storeEntry(1, 1), storeEntry(3, 1)];
+
+  assertThrows(() => encodeBatch({ hardState: null, entries }, POSITION), InvariantError);
+});
+
+Deno.test("trailingZerosStart() finds the end of the nonzero bytes, however a view is aligned", () => {
+  for (let alignment = 0; alignment <= 8; alignment++) {
     for (const used of [0, 1, 5, 8, 9, 31, 64]) {
-      const bytes = new Uint8Array(200).subarray(start, start + 64);
+      const bytes = new Uint8Array(200).subarray(alignment, alignment + 64);
       if (used > 0) bytes[used - 1] = 1;
+
       assertEquals(trailingZerosStart(bytes, 0), used);
+      // The second argument is where the search stops.
       assertEquals(trailingZerosStart(bytes, 7), Math.max(7, used));
     }
   }

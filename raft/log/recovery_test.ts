@@ -1,4 +1,10 @@
-import { assert, assertEquals, assertThrows } from "@std/assert";
+// Recovery of the Raft log from the bytes of its segment files.
+//
+// A segment is a header followed by records, in a file that was preallocated with zeros. The header repeats where the
+// previous segment ended. Each record says how far the segment was synced when it was written. A log's base is the
+// position after which its entries start: a compaction moves it forward, and a reset also drops all entries.
+
+import { assert, assertEquals, assertGreater, assertStringIncludes, assertThrows } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { dataViewOf, present } from "../../base/mod.ts";
 import { storeEntries, TEST_IDENTITY } from "../../tests/kits/raft/file/store_kit.ts";
@@ -10,49 +16,59 @@ import { encodeSegmentHeader, logSegmentName } from "./segment_header.ts";
 import { recoverSegments, type SegmentBytes } from "./recovery.ts";
 
 const START: LogPosition = { index: 0, term: 0 };
+const HEADER_BYTES = 512;
 
 /** What goes into a segment, one record after the other. */
 type Part = LogBatch | { readonly compact: LogPosition } | { readonly reset: LogPosition };
 
 interface TestSegment extends SegmentBytes {
+  /** Where the last record ends. */
   readonly end: number;
+  /** Where each record starts. */
   readonly offsets: readonly number[];
 }
 
-/** Builds a segment with a 512-byte header. The records from number `unsyncedFrom` on were not synced. */
-function buildSegment(
-  sequence: number,
-  parts: readonly Part[],
-  head: { last?: LogPosition; base?: LogPosition; previousEnd?: number } = {},
-  unsyncedFrom = Infinity,
-): TestSegment {
+interface SegmentOptions {
+  /** The log's last entry when the segment was started. */
+  readonly last?: LogPosition;
+  readonly base?: LogPosition;
+  readonly previousEnd?: number;
+  /** How many records were synced. The default is all. */
+  readonly syncedRecords?: number;
+}
+
+/** Builds segment number `sequence`. */
+function buildSegment(sequence: number, parts: readonly Part[], options: SegmentOptions = {}): TestSegment {
+  const { last = START, base = START, previousEnd = 0, syncedRecords = Infinity } = options;
   const bytes = new Uint8Array(16 * 1024);
   bytes.set(encodeSegmentHeader({
     identity: TEST_IDENTITY,
     sequence,
-    previousEnd: head.previousEnd ?? 0,
+    previousEnd,
     hardState: { term: 1, votedFor: 1, commit: 0 },
-    base: head.base ?? START,
-    last: head.last ?? START,
+    base,
+    last,
   }));
-  let end = 512;
-  let durable = 512;
+  let end = HEADER_BYTES;
+  let durable = HEADER_BYTES;
   const offsets: number[] = [];
-  parts.forEach((part, index) => {
-    const position = { sequence, offset: end, durable };
-    const record = "compact" in part
-      ? encodeBase("compact", part.compact, position)
-      : "reset" in part
-      ? encodeBase("reset", part.reset, position)
-      : encodeBatch(part, position);
+  for (const part of parts) {
+    const record = encodePart(part, { sequence, offset: end, durable });
     offsets.push(end);
     bytes.set(record, end);
     end += record.length;
-    if (index < unsyncedFrom) durable = end;
-  });
+    if (offsets.length <= syncedRecords) durable = end;
+  }
   return { name: logSegmentName(sequence), sequence, bytes, end, offsets };
 }
 
+function encodePart(part: Part, position: Parameters<typeof encodeBatch>[1]): Uint8Array {
+  if ("compact" in part) return encodeBase("compact", part.compact, position);
+  if ("reset" in part) return encodeBase("reset", part.reset, position);
+  return encodeBatch(part, position);
+}
+
+/** A record with entries `first` to `last`. */
 function batch(first: number, last: number, term: number): LogBatch {
   return { hardState: null, entries: storeEntries(first, last, term) };
 }
@@ -64,6 +80,7 @@ function recoveredLog(segments: readonly SegmentBytes[]): string {
   return `${log.base.index}:${log.base.term}| ${terms.join(" ")}`;
 }
 
+/** Asserts that recovery reports corruption, and returns the error. */
 function corruptionIn(segments: readonly SegmentBytes[]): CorruptLogError {
   return assertThrows(() => recoverSegments(segments), CorruptLogError);
 }
@@ -90,11 +107,14 @@ for (const [what, parts, expected] of REPLAYS) {
   });
 }
 
-Deno.test("recoverSegments() returns null if no segment was ever written", () => {
+Deno.test("recoverSegments() returns null if there is no segment", () => {
   assertEquals(recoverSegments([]), null);
-  const blank = new Uint8Array(4096);
-  const only = { name: logSegmentName(1), sequence: 1, bytes: blank };
-  assertEquals(recoverSegments([only]), null);
+});
+
+Deno.test("recoverSegments() returns null if the first segment was never written", () => {
+  const blank = { name: logSegmentName(1), sequence: 1, bytes: new Uint8Array(4096) };
+
+  assertEquals(recoverSegments([blank]), null);
 });
 
 Deno.test("recoverSegments() reports a missing segment if only a later, blank one exists", () => {
@@ -105,6 +125,7 @@ Deno.test("recoverSegments() reports a missing segment if only a later, blank on
   assertEquals(error.file, `d/${logSegmentName(3)}`);
 });
 
+/** Segment 1 has entries 1 to 5 in two records. Segment 2 overwrites entry 5 in term 2, and adds entry 6. */
 function twoSegments(): [TestSegment, TestSegment] {
   const first = buildSegment(1, [batch(1, 3, 1), batch(4, 5, 1)]);
   const last = { index: 5, term: 1 };
@@ -114,29 +135,43 @@ function twoSegments(): [TestSegment, TestSegment] {
 
 Deno.test("recoverSegments() continues across segments", () => {
   const log = present(recoverSegments(twoSegments()), "log");
+
   assertEquals(log.entries.map(({ term }) => term), [1, 1, 1, 1, 2, 2]);
   assertEquals(log.segments, [{ sequence: 1, maxIndex: 5 }, { sequence: 2, maxIndex: 6 }]);
 });
 
-Deno.test("recoverSegments() names a missing segment", () => {
-  const [first, second] = twoSegments();
-  assertEquals(corruptionIn([second]).file, logSegmentName(1));
+Deno.test("recoverSegments() names a missing first segment", () => {
+  const [, second] = twoSegments();
 
+  assertEquals(corruptionIn([second]).file, logSegmentName(1));
+});
+
+Deno.test("recoverSegments() names a segment that is missing between two others", () => {
+  const [first] = twoSegments();
   const third = buildSegment(3, [], { last: { index: 6, term: 2 } });
+
   assertEquals(corruptionIn([first, third]).file, logSegmentName(2));
 });
 
-Deno.test("recoverSegments() tolerates a missing segment only if a compaction or reset covers it", () => {
+Deno.test("recoverSegments() tolerates a missing segment whose entries were all compacted", () => {
   const last = { index: 5, term: 1 };
-  const compact = { compact: { index: 5, term: 1 } };
-  const more = [batch(6, 7, 2), compact];
-  assertEquals(recoveredLog([buildSegment(2, more, { last })]), "5:1| 6:2 7:2");
+  const second = buildSegment(2, [batch(6, 7, 2), { compact: last }], { last });
 
-  const reset = [{ reset: { index: 3, term: 2 } }, batch(4, 4, 2)];
-  assertEquals(recoveredLog([buildSegment(2, reset, { last })]), "3:2| 4:2");
+  assertEquals(recoveredLog([second]), "5:1| 6:2 7:2");
+});
 
-  const early = [batch(6, 7, 2), { compact: { index: 4, term: 1 } }];
-  assertEquals(corruptionIn([buildSegment(2, early, { last })]).file, logSegmentName(1));
+Deno.test("recoverSegments() tolerates a missing segment before a reset", () => {
+  const last = { index: 5, term: 1 };
+  const second = buildSegment(2, [{ reset: { index: 3, term: 2 } }, batch(4, 4, 2)], { last });
+
+  assertEquals(recoveredLog([second]), "3:2| 4:2");
+});
+
+Deno.test("recoverSegments() names a missing segment whose last entry was not compacted", () => {
+  const last = { index: 5, term: 1 };
+  const second = buildSegment(2, [batch(6, 7, 2), { compact: { index: 4, term: 1 } }], { last });
+
+  assertEquals(corruptionIn([second]).file, logSegmentName(1));
 });
 
 Deno.test("recoverSegments() skips a segment left by an interrupted compaction", () => {
@@ -156,7 +191,8 @@ Deno.test("recoverSegments() refuses a segment that ends early while another fol
   first.bytes.fill(0, offset);
   const error = corruptionIn([first, second]);
 
-  assertEquals([error.file, error.offset], [first.name, offset]);
+  assertEquals(error.file, first.name);
+  assertEquals(error.offset, offset);
 });
 
 Deno.test("recoverSegments() rejects a segment whose end differs from the next segment's header", () => {
@@ -170,16 +206,20 @@ Deno.test("recoverSegments() rejects a segment whose end differs from the next s
 Deno.test("recoverSegments() truncates a torn last record, and reports its offset", () => {
   const segment = buildSegment(1, [batch(1, 3, 1), batch(4, 5, 1)]);
   const offset = present(segment.offsets[1], "offset");
+  // The write stops within the record's 32-byte header, at its end, or within the entries.
   for (const kept of [1, 10, 31, 32, 60, 100]) {
-    const bytes = segment.bytes.slice();
+    const bytes = segment.bytes.slice().fill(0, offset + kept);
 
-    bytes.fill(0, offset + kept);
-    const log = present(recoverSegments([{ ...segment, bytes }]), "log");
+    const { entries, tail } = present(recoverSegments([{ ...segment, bytes }]), "log");
 
-    assertEquals(log.entries.length, 3);
-    assert(log.tail.tornReason !== null);
-    assertEquals([log.tail.end, log.tail.durable], [offset, 512]);
-    assert(log.tail.usedEnd > offset && log.tail.usedEnd <= offset + kept);
+    assertEquals(entries.length, 3);
+    assert(tail.tornReason !== null);
+    assertEquals(tail.end, offset);
+    // No intact record says that more than the header was synced.
+    assertEquals(tail.durable, HEADER_BYTES);
+    // `usedEnd` is where the nonzero bytes end.
+    assertGreater(tail.usedEnd, offset);
+    assert(tail.usedEnd <= offset + kept);
   }
 });
 
@@ -191,13 +231,14 @@ Deno.test("recoverSegments() refuses a blank record that a later one proves dura
   segment.bytes.fill(0, second, third);
   const error = corruptionIn([segment]);
 
-  assertEquals([error.file, error.offset], [segment.name, second]);
+  assertEquals(error.file, segment.name);
+  assertEquals(error.offset, second);
 });
 
 Deno.test("recoverSegments() truncates unsynced records that reached the disk out of order", () => {
   const hardState = { term: 1, votedFor: 1, commit: 1 };
   const unsynced: LogBatch = { hardState, entries: [] };
-  const segment = buildSegment(1, [batch(1, 1, 1), unsynced, batch(2, 2, 1)], {}, 1);
+  const segment = buildSegment(1, [batch(1, 1, 1), unsynced, batch(2, 2, 1)], { syncedRecords: 1 });
   const [, second, third] = segment.offsets;
 
   segment.bytes.fill(0, second, third);
@@ -209,18 +250,19 @@ Deno.test("recoverSegments() truncates unsynced records that reached the disk ou
 
 Deno.test("recoverSegments() keeps all records when garbage follows the last one", () => {
   const segment = buildSegment(1, [batch(1, 1, 1)]);
+  const garbageAt = segment.end + 5000;
+  segment.bytes[garbageAt] = 64;
 
-  segment.bytes[segment.end + 5000] = 64;
   const log = present(recoverSegments([segment]), "log");
 
   assertEquals(log.entries.length, 1);
-  assertEquals(log.tail.usedEnd, segment.end + 5001);
+  assertEquals(log.tail.usedEnd, garbageAt + 1);
   assert(log.tail.tornReason !== null);
 });
 
 Deno.test("recoverSegments() refuses a torn header before records that were durable", () => {
   const segment = buildSegment(1, [batch(1, 1, 1)]);
-  segment.bytes.fill(0, 0, 512);
+  segment.bytes.fill(0, 0, HEADER_BYTES);
 
   assertEquals(corruptionIn([segment]).offset, 0);
 });
@@ -229,17 +271,16 @@ Deno.test("recoverSegments() refuses a commit index beyond the log", () => {
   const hardState = { term: 1, votedFor: 1, commit: 4 };
   const error = corruptionIn([buildSegment(1, [{ hardState, entries: storeEntries(1, 3, 1) }])]);
 
-  assert(error.message.includes("up to 4"), error.message);
+  assertStringIncludes(error.message, "up to 4");
 });
 
 Deno.test("recoverSegments() rejects a gap between entries", () => {
   const segment = buildSegment(1, [batch(1, 1, 1), batch(3, 3, 1)]);
-  const secondRecordOffset = 640;
 
-  assertEquals(corruptionIn([segment]).offset, secondRecordOffset);
+  assertEquals(corruptionIn([segment]).offset, segment.offsets[1]);
 });
 
-Deno.test("recoverSegments() rejects a segment of another incarnation", () => {
+Deno.test("recoverSegments() rejects a segment from another incarnation (data directory) of the node", () => {
   const [first, second] = twoSegments();
   const bytes = encodeSegmentHeader({
     identity: { ...TEST_IDENTITY, incarnation: 1 },
@@ -257,19 +298,24 @@ Deno.test("recoverSegments() rejects a segment of another incarnation", () => {
 
 Deno.test("recoverSegments() rejects a renamed segment", () => {
   const renamed = { ...buildSegment(1, []), name: logSegmentName(2), sequence: 2 };
+
   assertEquals(corruptionIn([renamed]).file, logSegmentName(2));
 });
 
-Deno.test("recoverSegments() names versions when a newer program wrote a segment", () => {
-  const { bytes, name, sequence } = buildSegment(1, [batch(1, 1, 1)]);
-  const view = dataViewOf(bytes);
+/** Overwrites the format version in a segment's header, and fixes the header's checksum. */
+function setFormatVersion({ bytes }: SegmentBytes, version: number): void {
+  const versionAt = 8;
+  const checksumAt = 504;
+  dataViewOf(bytes).setUint32(versionAt, version, true);
+  dataViewOf(bytes).setUint32(checksumAt, crc32(bytes.subarray(0, checksumAt)), true);
+}
 
-  // Set the header's format version to 9, and fix its checksum.
-  view.setUint32(8, 9, true);
-  view.setUint32(504, crc32(bytes.subarray(0, 504)), true);
-  const run = (): unknown => recoverSegments([{ bytes, name, sequence }]);
-  const error = assertThrows(run, NewerFormatError);
+Deno.test("recoverSegments() names the format version of a segment that a newer program wrote", () => {
+  const segment = buildSegment(1, [batch(1, 1, 1)]);
+  setFormatVersion(segment, 9);
 
-  assert(error.message.includes("version 9"), error.message);
-  assert(error.message.includes(RAFT.newerFormat), error.message);
+  const error = assertThrows(() => recoverSegments([segment]), NewerFormatError);
+
+  assertStringIncludes(error.message, "version 9");
+  assertStringIncludes(error.message, RAFT.newerFormat);
 });

@@ -1,97 +1,139 @@
-// The file store on real directories. `storeEntries(first, last, term, bytes)` builds entries, and `reopenedStore()`
-// opens a directory, closes it again and returns what it recovered.
+// The Raft log's file store, on real directories. The log is a series of segment files, preallocated with zeros. Its
+// base is the position after which its entries start. The hard state is Raft's term, vote and commit index.
+//
+// - `storeEntry(index, term, bytes)` and `storeEntries(first, last, term, bytes)` build entries.
+// - `writeSnapshot(store, index, term)` commits a snapshot. `compact()` and `reset()` also take an index and a term.
+// - `reopenedStore()` opens a directory as node 1 of cluster "test", closes it again and returns what it recovered.
 
-import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertRejects, assertStringIncludes, assertThrows } from "@std/assert";
 import { InvariantError, listNames } from "../../base/mod.ts";
 import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { assertSame } from "../../tests/kits/raft/file/crash_script.ts";
 import { flipBitAt, reopenedStore, SMALL_SEGMENTS } from "../../tests/kits/raft/file/directory_kit.ts";
 import { storeEntries, storeEntry, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
+import type { RaftLogStore, StoredLog } from "../ports.ts";
 import { CorruptLogError, ForeignStoreError, StoreLockedError } from "./errors.ts";
 import { logSegmentName } from "./segment_header.ts";
 import { snapshotName } from "./snapshot_file.ts";
 import { createFileLogStore } from "./store.ts";
 
-const atOffsetMessage = (offset: number): string => `at byte ${offset}`;
-
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };
+const SEGMENT_HEADER_BYTES = 512;
+
+/** Runs a test with an open store in a new directory. The test closes the store. */
+function withOpenStore(run: (store: RaftLogStore, path: string) => Promise<void>): Promise<void> {
+  return withTempDirectory(async (path) => {
+    const store = createFileLogStore(path, SMALL_SEGMENTS);
+    await store.open(TEST_IDENTITY);
+    await run(store, path);
+  });
+}
+
+/** Like `reopenedStore()`, but adds the store's warnings to a list. */
+function reopenWithWarnings(path: string, warnings: string[]): Promise<StoredLog> {
+  return reopenedStore(path, { ...SMALL_SEGMENTS, warn: (message) => warnings.push(message) });
+}
+
+function indexesOf({ entries }: StoredLog): number[] {
+  return entries.map(({ index }) => index);
+}
+
+/** Writes right after the last nonzero byte of a file, like an interrupted write. Returns the offset. */
+async function writeAfterData(file: string, fragment: ArrayLike<number>): Promise<number> {
+  const bytes = await Deno.readFile(file);
+  const offset = bytes.findLastIndex((byte) => byte !== 0) + 1;
+  bytes.set(fragment, offset);
+  await Deno.writeFile(file, bytes);
+  return offset;
+}
+
+Deno.test("open() creates an empty store in a directory that does not exist", () =>
+  withTempDirectory(async (path) => {
+    const stored = await reopenedStore(`${path}/a/b`);
+
+    assertEquals(stored.entries, []);
+    assertEquals(stored.snapshot, null);
+  }));
 
 Deno.test("a reopened store has everything that was appended", () =>
   withTempDirectory(async (path) => {
-    const store = createFileLogStore(`${path}/a/b`, SMALL_SEGMENTS);
-    const first = await store.open(TEST_IDENTITY);
-    assertEquals(first.entries, []);
-    assertEquals(first.snapshot, null);
-
+    const store = createFileLogStore(path, SMALL_SEGMENTS);
+    const empty = await store.open(TEST_IDENTITY);
     const written = storeEntries(1, 200, 3, 500);
-    for (let start = 0; start < written.length; start += 7) {
-      const batch = written.slice(start, start + 7);
-      await store.append({ hardState: HARD_STATE, entries: batch });
+    const batchSize = 7;
+
+    for (let start = 0; start < written.length; start += batchSize) {
+      await store.append({ hardState: HARD_STATE, entries: written.slice(start, start + batchSize) });
     }
     await store.close();
-    const expected = { ...first, hardState: HARD_STATE, entries: written };
-    assertSame(await reopenedStore(`${path}/a/b`), expected);
-    assertSame(await reopenedStore(`${path}/a/b`), expected);
+
+    const expected = { ...empty, hardState: HARD_STATE, entries: written };
+    assertSame(await reopenedStore(path), expected);
+    // The first recovery has changed nothing.
+    assertSame(await reopenedStore(path), expected);
   }));
 
+// An incarnation is the number that tells a node's successive data directories apart.
 Deno.test("open() keeps the incarnation that the store was created with", () =>
   withTempDirectory(async (path) => {
     await reopenedStore(path);
     const store = createFileLogStore(path, SMALL_SEGMENTS);
+
     const reopened = await store.open({ ...TEST_IDENTITY, incarnation: 5 });
     await store.close();
 
     assertEquals(reopened.identity, TEST_IDENTITY);
   }));
 
-Deno.test("open() refuses a directory that is in use, and names it", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
+Deno.test("open() refuses a directory until the store that uses it is closed", () =>
+  withOpenStore(async (store, path) => {
+    await assertRejects(() => reopenedStore(path), StoreLockedError, path);
 
-    const error = await assertRejects(() => reopenedStore(path), StoreLockedError);
-
-    assert(error.message.includes(path), error.message);
     await store.close();
     await reopenedStore(path);
   }));
 
-Deno.test("open() refuses a directory that another process uses", () =>
-  withTempDirectory(async (path) => {
-    const module = new URL("./store.ts", import.meta.url).href;
-    const program = `import { createFileLogStore } from "${module}";
-      const store = createFileLogStore(${JSON.stringify(path)});
-      await store.open(${JSON.stringify(TEST_IDENTITY)});
-
-      console.log("open");
-      await Deno.stdin.readable.getReader().read();`;
-    const child = new Deno.Command(Deno.execPath(), { args: ["eval", program], stdin: "piped", stdout: "piped" })
-      .spawn();
-    const output = child.stdout.getReader();
-    const ready = new TextDecoder().decode((await output.read()).value);
-
-    assertEquals(ready.trim(), "open");
-    await assertRejects(() => reopenedStore(path), StoreLockedError);
-
-    // SIGKILL gives the child no chance to release the lock itself.
+/** Opens a store in another process. Returns a function that kills it, with no chance to release its lock. */
+async function openInChildProcess(path: string): Promise<() => Promise<void>> {
+  const program = `import { createFileLogStore } from "${import.meta.resolve("./store.ts")}";
+    const store = createFileLogStore(${JSON.stringify(path)});
+    await store.open(${JSON.stringify(TEST_IDENTITY)});
+    console.log("open");
+    await Deno.stdin.readable.getReader().read();`;
+  const command = new Deno.Command(Deno.execPath(), { args: ["eval", program], stdin: "piped", stdout: "piped" });
+  const child = command.spawn();
+  const output = child.stdout.getReader();
+  const { value } = await output.read();
+  assertEquals(new TextDecoder().decode(value).trim(), "open");
+  return async () => {
     child.kill("SIGKILL");
     await output.cancel();
     await child.stdin.abort().catch(() => {});
     await child.status;
+  };
+}
+
+Deno.test("open() refuses a directory until the process that uses it has died", () =>
+  withTempDirectory(async (path) => {
+    const killChild = await openInChildProcess(path);
+    await assertRejects(() => reopenedStore(path), StoreLockedError);
+
+    await killChild();
     await reopenedStore(path);
   }));
 
-Deno.test("open() refuses another cluster's or node's directory", () =>
-  withTempDirectory(async (path) => {
-    await reopenedStore(path);
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    for (const other of [{ clusterId: "other" }, { nodeId: 2 }]) {
-      const open = store.open({ ...TEST_IDENTITY, ...other });
-      const error = await assertRejects(() => open, ForeignStoreError);
-      assert(error.message.includes("node 1 of cluster"), error.message);
-    }
-    await reopenedStore(path);
-  }));
+for (const [owner, other] of [["cluster", { clusterId: "other" }], ["node", { nodeId: 2 }]] as const) {
+  Deno.test(`open() refuses another ${owner}'s directory`, () =>
+    withTempDirectory(async (path) => {
+      await reopenedStore(path);
+      const store = createFileLogStore(path, SMALL_SEGMENTS);
+
+      await assertRejects(() => store.open({ ...TEST_IDENTITY, ...other }), ForeignStoreError, "node 1 of cluster");
+
+      // Its owner can still open it.
+      await reopenedStore(path);
+    }));
+}
 
 Deno.test("open() refuses a snapshot of another cluster", () =>
   withTempDirectory(async (path) => {
@@ -108,217 +150,208 @@ Deno.test("open() refuses a snapshot of another cluster", () =>
   }));
 
 Deno.test("open() fails if there are snapshots but no log", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
-
+  withOpenStore(async (store, path) => {
     await writeSnapshot(store, 4, 1);
     await store.close();
     for (const name of await listNames(path)) {
       if (name.endsWith(".log")) await Deno.remove(`${path}/${name}`);
     }
+
     const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
 
     assertEquals(error.file, `${path}/${logSegmentName(1)}`);
   }));
 
-Deno.test("open() truncates a torn tail, and warns once with the file and offset", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
-
+Deno.test("open() truncates an incomplete last record, with a single warning", () =>
+  withOpenStore(async (store, path) => {
     await store.append({ hardState: null, entries: storeEntries(1, 2, 1) });
     await store.close();
     const file = `${path}/${logSegmentName(1)}`;
-    const bytes = await Deno.readFile(file);
-    const end = bytes.findLastIndex((byte) => byte !== 0) + 1;
-
-    // The first bytes of a record that was never completed.
-    bytes.set([0xa7, 1, 0, 0, 77], end);
-    await Deno.writeFile(file, bytes);
+    const startOfRecord = [0xa7, 1, 0, 0, 77];
+    const offset = await writeAfterData(file, startOfRecord);
     const warnings: string[] = [];
-    const warn = (message: string): number => warnings.push(message);
-    const reopened = await reopenedStore(path, { ...SMALL_SEGMENTS, warn });
-    assertEquals(reopened.entries.length, 2);
-    assertEquals(warnings.length, 1);
-    assert(warnings[0]?.includes(`"${file}"`), warnings[0]);
-    assert(warnings[0]?.includes(atOffsetMessage(end)), warnings[0]);
 
-    await reopenedStore(path, { ...SMALL_SEGMENTS, warn });
+    const reopened = await reopenWithWarnings(path, warnings);
+    await reopenWithWarnings(path, warnings);
+
+    assertEquals(indexesOf(reopened), [1, 2]);
     assertEquals(warnings.length, 1);
+    assertStringIncludes(warnings.join(), `"${file}"`);
+    assertStringIncludes(warnings.join(), `at byte ${offset}`);
   }));
 
-Deno.test("open() removes a segment whose header is incomplete, with a warning", () =>
+Deno.test("open() removes a segment whose header is incomplete, with a single warning", () =>
   withTempDirectory(async (path) => {
     await reopenedStore(path);
-    const file = `${path}/${logSegmentName(2)}`;
-    const bytes = await Deno.readFile(file);
-
-    // "PGRA", the first bytes of a header, in the preallocated next segment.
-    bytes.set([80, 71, 82, 65], 0);
-    await Deno.writeFile(file, bytes);
+    const nextSegment = `${path}/${logSegmentName(2)}`;
+    const startOfHeader = new TextEncoder().encode("PGRA");
+    await writeAfterData(nextSegment, startOfHeader);
     const warnings: string[] = [];
-    const warn = (message: string): number => warnings.push(message);
-    await reopenedStore(path, { ...SMALL_SEGMENTS, warn });
-    assertEquals(warnings.length, 1);
-    assert(warnings[0]?.includes(`"${file}"`), warnings[0]);
 
-    await reopenedStore(path, { ...SMALL_SEGMENTS, warn });
+    await reopenWithWarnings(path, warnings);
+    assertEquals(warnings.length, 1);
+    assertStringIncludes(warnings.join(), `"${nextSegment}"`);
+
+    await reopenWithWarnings(path, warnings);
     assertEquals(warnings.length, 1);
   }));
 
-Deno.test("open() refuses a flipped bit before the tail, with file and byte", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
-
+Deno.test("open() reports where a record is damaged, instead of truncating the log there", () =>
+  withOpenStore(async (store, path) => {
     await store.append({ hardState: null, entries: storeEntries(1, 2, 1) });
     await store.append({ hardState: null, entries: storeEntries(3, 4, 1) });
     await store.close();
     const file = `${path}/${logSegmentName(1)}`;
-
-    // Byte 600 is in the first record, which follows the 512-byte header.
-    await flipBitAt(file, 600);
+    const inFirstRecord = 600;
+    await flipBitAt(file, inFirstRecord);
     const before = await Deno.readFile(file);
+
     const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
 
-    assertEquals([error.file, error.offset], [file, 512]);
+    assertEquals(error.file, file);
+    assertEquals(error.offset, SEGMENT_HEADER_BYTES);
     assertEquals(await Deno.readFile(file), before);
   }));
 
+/** Fills many segments with entries 1 to 60 of term 3. */
+async function appendSixtyEntries(store: RaftLogStore): Promise<void> {
+  for (const entry of storeEntries(1, 60, 3, 3000)) await store.append({ hardState: HARD_STATE, entries: [entry] });
+}
+
 Deno.test("compact() removes the segments that a snapshot covers", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
-
-    const written = storeEntries(1, 60, 3, 3000);
-    for (const entry of written) {
-      await store.append({ hardState: HARD_STATE, entries: [entry] });
-    }
-    const before = (await listNames(path)).length;
+  withOpenStore(async (store, path) => {
+    await appendSixtyEntries(store);
+    const before = await listNames(path);
     await writeSnapshot(store, 50, 3);
-    await store.compact(50, 3);
-    const after = (await listNames(path)).filter((name) => name.endsWith(".log"));
-    assert(after.length < before / 2, `${after.length} of ${before}`);
 
-    await store.compact(40, 3);
+    await store.compact(50, 3);
+
+    const segments = (await listNames(path)).filter((name) => name.endsWith(".log"));
+    assert(segments.length < before.length / 2, `${segments.length} of ${before.length} are left`);
     await store.close();
-    const reopened = await reopenedStore(path);
-    assertEquals([reopened.baseIndex, reopened.baseTerm], [50, 3]);
-    assertEquals(reopened.hardState, { ...HARD_STATE, commit: 50 });
-    assertEquals(reopened.entries.map(({ index }) => index % 50), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
   }));
 
-Deno.test("reset() drops the log and continues after the snapshot", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
+Deno.test("a reopened store starts after its furthest compaction", () =>
+  withOpenStore(async (store, path) => {
+    await appendSixtyEntries(store);
+    await writeSnapshot(store, 50, 3);
 
+    await store.compact(50, 3);
+    await store.compact(40, 3);
+    await store.close();
+
+    const reopened = await reopenedStore(path);
+    assertEquals(reopened.baseIndex, 50);
+    assertEquals(reopened.baseTerm, 3);
+    assertEquals(reopened.hardState, { ...HARD_STATE, commit: 50 });
+    assertEquals(indexesOf(reopened), [51, 52, 53, 54, 55, 56, 57, 58, 59, 60]);
+  }));
+
+Deno.test("reset() restarts the log after the snapshot", () =>
+  withOpenStore(async (store, path) => {
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 90, 2) });
     await writeSnapshot(store, 500, 3);
+
     await store.reset(500, 3);
     await store.append({ hardState: null, entries: storeEntries(501, 502, 3) });
     await store.close();
-    const reopened = await reopenedStore(path);
 
-    assertEquals([reopened.baseIndex, reopened.baseTerm], [500, 3]);
-    assertEquals(reopened.entries.map(({ index }) => index), [501, 502]);
+    const reopened = await reopenedStore(path);
+    assertEquals(reopened.baseIndex, 500);
+    assertEquals(reopened.baseTerm, 3);
+    assertEquals(indexesOf(reopened), [501, 502]);
     assertEquals(reopened.hardState, { ...HARD_STATE, commit: 500 });
   }));
 
-Deno.test("open() finishes the installation of a snapshot that the log does not reach", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
-
-    await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
-    await writeSnapshot(store, 12, 3);
-    await store.close();
-    const reopened = await reopenedStore(path);
-
-    assertEquals([reopened.baseIndex, reopened.entries.length], [12, 0]);
-    assertSame(await reopenedStore(path), reopened);
-  }));
-
-Deno.test("open() drops a log that conflicts with the snapshot, and keeps one that agrees", () =>
-  withTempDirectory(async (path) => {
-    for (const term of [2, 3]) {
-      const store = createFileLogStore(`${path}/${term}`, SMALL_SEGMENTS);
-      await store.open(TEST_IDENTITY);
-
+// In each case, the log has entries 1 to 9 of term 2.
+for (
+  const { name, index, term, baseIndex, entryCount } of [
+    { name: "keeps a log that agrees with the snapshot", index: 7, term: 2, baseIndex: 0, entryCount: 9 },
+    { name: "drops a log that conflicts with the snapshot", index: 7, term: 3, baseIndex: 7, entryCount: 0 },
+    { name: "drops a log that does not reach the snapshot", index: 12, term: 3, baseIndex: 12, entryCount: 0 },
+  ]
+) {
+  Deno.test(`open() ${name}`, () =>
+    withOpenStore(async (store, path) => {
       await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
-      await writeSnapshot(store, 7, term);
+      await writeSnapshot(store, index, term);
       await store.close();
-      const reopened = await reopenedStore(`${path}/${term}`);
-      const expected = term === 2 ? [0, 9] : [7, 0];
 
-      assertEquals([reopened.baseIndex, reopened.entries.length], expected);
-    }
-  }));
+      const reopened = await reopenedStore(path);
+
+      assertEquals(reopened.baseIndex, baseIndex);
+      assertEquals(reopened.entries.length, entryCount);
+      assertSame(await reopenedStore(path), reopened);
+    }));
+}
 
 Deno.test("open() names the missing snapshot that the log begins after", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
-
+  withOpenStore(async (store, path) => {
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
     await writeSnapshot(store, 7, 2);
     await store.compact(6, 2);
     await store.close();
     await Deno.remove(`${path}/${snapshotName(7, 2)}`);
-    const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
 
+    const error = await assertRejects(() => reopenedStore(path), CorruptLogError, "no snapshot");
+
+    // The log only knows that it needs a snapshot up to its base.
     assertEquals(error.file, `${path}/${snapshotName(6, 2)}`);
-    assert(error.message.includes("no snapshot"), error.message);
   }));
 
 Deno.test("append() takes entries larger than a segment", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
-    const first = await store.open(TEST_IDENTITY);
+    const empty = await store.open(TEST_IDENTITY);
     const written = [storeEntry(1, 1), storeEntry(2, 1, 3_000_000), storeEntry(3, 1), storeEntry(4, 1)];
 
-    for (const entry of written) {
-      await store.append({ hardState: null, entries: [entry] });
-    }
+    for (const entry of written) await store.append({ hardState: null, entries: [entry] });
     await store.close();
 
-    assertSame(await reopenedStore(path), { ...first, entries: written });
+    assertSame(await reopenedStore(path), { ...empty, entries: written });
   }));
 
-Deno.test("append() rejects an oversized entry, and the store remains usable", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
+Deno.test("append() rejects an entry over 64 MiB without failing the store", () =>
+  withOpenStore(async (store, path) => {
+    const large = { ...storeEntry(1, 1), data: new Uint8Array(64 * 1024 * 1024 + 1) };
 
-    const data = new Uint8Array(64 * 1024 * 1024 + 1);
-    const large = { ...storeEntry(1, 1), data };
-    const appending = store.append({ hardState: null, entries: [large] });
-    await assertRejects(() => appending, RangeError);
+    await assertRejects(() => store.append({ hardState: null, entries: [large] }), RangeError);
 
     await store.append({ hardState: null, entries: [storeEntry(1, 1)] });
     await store.close();
-    assertEquals((await reopenedStore(path)).entries.length, 1);
+    assertEquals(indexesOf(await reopenedStore(path)), [1]);
   }));
 
-Deno.test("the store rejects a gap, a commit beyond the log, a lower term, a second vote and an uncovered compaction", () =>
-  withTempDirectory(async (path) => {
-    const store = createFileLogStore(path, SMALL_SEGMENTS);
-    await store.open(TEST_IDENTITY);
+Deno.test("the store enforces Raft's invariants", (t) =>
+  withOpenStore(async (store) => {
+    // The steps share a store, which stays usable after a rejection. Its log stays empty.
+    const saveHardState = (changes: Partial<typeof HARD_STATE>): Promise<void> =>
+      store.append({ hardState: { ...HARD_STATE, ...changes }, entries: [] });
 
-    const gap = store.append({ hardState: null, entries: [storeEntry(2, 1)] });
-    await assertRejects(() => gap, InvariantError);
+    await t.step("rejects a gap before an entry", async () => {
+      await assertRejects(() => store.append({ hardState: null, entries: [storeEntry(2, 1)] }), InvariantError);
+    });
 
-    const commit = store.append({ hardState: { ...HARD_STATE, commit: 1 }, entries: [] });
-    await assertRejects(() => commit, InvariantError);
+    await t.step("rejects a commit index beyond the log", async () => {
+      await assertRejects(() => saveHardState({ commit: 1 }), InvariantError);
+    });
 
-    await store.append({ hardState: HARD_STATE, entries: [] });
-    for (const other of [{ term: 2 }, { votedFor: 1 }]) {
-      const hardState = { ...HARD_STATE, ...other };
-      const again = store.append({ hardState, entries: [] });
-      await assertRejects(() => again, InvariantError);
-    }
-    await assertRejects(() => store.compact(1, 1), InvariantError);
+    await t.step("rejects a lower term", async () => {
+      await saveHardState({ term: 3 });
+
+      await assertRejects(() => saveHardState({ term: 2 }), InvariantError);
+    });
+
+    await t.step("rejects a second vote in a term", async () => {
+      await saveHardState({ votedFor: 2 });
+
+      await assertRejects(() => saveHardState({ votedFor: 1 }), InvariantError);
+    });
+
+    await t.step("rejects a compaction that no snapshot covers", async () => {
+      await assertRejects(() => store.compact(1, 1), InvariantError);
+    });
+
     await store.close();
   }));
 
@@ -326,24 +359,35 @@ Deno.test("createFileLogStore() refuses segments too small to use", () => {
   assertThrows(() => createFileLogStore("x", { segmentBytes: 100 }), RangeError);
 });
 
-for (const write of ["append", "append to the next segment", "compact", "reset"] as const) {
-  Deno.test(`close() lets a write in flight finish: ${write}`, async () => {
-    for (let turns = 0; turns < 16; turns++) {
-      await withTempDirectory(async (path) => {
-        const store = createFileLogStore(path, SMALL_SEGMENTS);
-        await store.open(TEST_IDENTITY);
+/** Writes to a store with entries 1 to 5 and a snapshot at 3, and the indexes that each leaves in the log. */
+const WRITES: readonly { name: string; write: (store: RaftLogStore) => Promise<void>; indexes: number[] }[] = [
+  {
+    name: "an append",
+    write: (store) => store.append({ hardState: null, entries: [storeEntry(6, 3, 150)] }),
+    indexes: [1, 2, 3, 4, 5, 6],
+  },
+  {
+    name: "an append to the next segment",
+    write: (store) => store.append({ hardState: null, entries: [storeEntry(6, 3, SMALL_SEGMENTS.segmentBytes)] }),
+    indexes: [1, 2, 3, 4, 5, 6],
+  },
+  { name: "a compaction", write: (store) => store.compact(3, 3), indexes: [4, 5] },
+  { name: "a reset", write: (store) => store.reset(3, 3), indexes: [] },
+];
 
+for (const { name, write, indexes } of WRITES) {
+  Deno.test(`close() lets ${name} finish`, async () => {
+    // Each delay makes close() arrive at another stage of the write.
+    for (let microtasks = 0; microtasks < 16; microtasks++) {
+      await withOpenStore(async (store, path) => {
         await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 5, 3, 100) });
         await writeSnapshot(store, 3, 3);
-        const entries = [storeEntry(6, 3, write === "append" ? 150 : SMALL_SEGMENTS.segmentBytes)];
-        const isAppend = write !== "compact" && write !== "reset";
 
-        const writing = isAppend ? store.append({ hardState: null, entries }) : store[write](3, 3);
-        for (let turn = 0; turn < turns; turn++) await Promise.resolve();
+        const writing = write(store);
+        for (let count = 0; count < microtasks; count++) await Promise.resolve();
         await Promise.all([writing, store.close()]);
 
-        const indexes = (await reopenedStore(path)).entries.map(({ index }) => index);
-        assertEquals(indexes, isAppend ? [1, 2, 3, 4, 5, 6] : write === "compact" ? [4, 5] : []);
+        assertEquals(indexesOf(await reopenedStore(path)), indexes);
       });
     }
   });
