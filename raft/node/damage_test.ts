@@ -1,4 +1,7 @@
-import { assert, assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
+// A Raft server whose log on disk is damaged, foreign or failing. Each test runs a group of one: node 1 of cluster
+// "test", with a key-value state machine. A node must refuse such a log without changing it.
+
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { present } from "../../base/mod.ts";
 import { createKvMachine } from "../../server/kv/machine.ts";
@@ -29,7 +32,6 @@ import { SEGMENT_HEADER_BYTES } from "../log/segment_header.ts";
 import type { RaftLogStore } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
 import { createRaftServer } from "./server.ts";
-import type { RaftServer } from "./types.ts";
 
 const KEYS = keysOf("k", 40);
 
@@ -58,7 +60,7 @@ async function firstSegment(directory: string): Promise<string> {
   return `${directory}/${present(names.sort()[0], "a segment")}`;
 }
 
-/** Modifies a file during `run`, and asserts that `run` does not write to it. */
+/** Modifies a file during `run`, asserts that `run` does not write to it, and restores it. */
 async function withChange(file: string, change: (bytes: Uint8Array) => void, run: () => Promise<void>): Promise<void> {
   const original = await Deno.readFile(file);
   const changed = original.slice();
@@ -69,109 +71,109 @@ async function withChange(file: string, change: (bytes: Uint8Array) => void, run
   await Deno.writeFile(file, original);
 }
 
-function serverOn(store: RaftLogStore, clusterId = "test", id = 1): RaftServer {
-  return createRaftServer({
+/** Starts a new server on a directory, and stops it again. */
+async function startOn(directory: string, { clusterId = "test", id = 1 } = {}): Promise<void> {
+  const server = createRaftServer({
     id,
     cluster: { clusterId },
     stateMachine: createKvMachine(),
-    store,
+    store: createFileLogStore(directory),
     transport: createMemoryNetwork().transport(id),
+  });
+  try {
+    await server.start();
+  } finally {
+    await server.stop();
+  }
+}
+
+/** Raises the format version in a segment's header, and fixes the header's checksum. */
+function raiseFormatVersion(segment: Uint8Array): void {
+  const versionAt = 8;
+  const checksumAt = SEGMENT_HEADER_BYTES - 8;
+  const view = new DataView(segment.buffer);
+  view.setUint32(versionAt, FORMAT_VERSION + 1, true);
+  view.setUint32(checksumAt, crc32(segment.subarray(0, checksumAt)), true);
+}
+
+/** A file store whose appends fail while `isFailing()` holds. */
+function failingStore(directory: string, isFailing: () => boolean): RaftLogStore {
+  const store = createFileLogStore(directory);
+  return {
+    ...store,
+    append: (batch) => isFailing() ? Promise.reject(new Error("The disk is gone")) : store.append(batch),
+  };
+}
+
+Deno.test("start() refuses a corrupt log, saying where the damage is", async () => {
+  await withStoppedNode(async (group, directory) => {
+    const file = await firstSegment(directory);
+    const inEarlyRecord = SEGMENT_HEADER_BYTES + 300;
+    const flipBit = (bytes: Uint8Array): void => {
+      bytes[inEarlyRecord] = present(bytes[inEarlyRecord], "a byte") ^ 0x10;
+    };
+
+    await withChange(file, flipBit, async () => {
+      const error = await assertRejects(() => startOn(directory), CorruptLogError);
+
+      assertEquals(error.file, file);
+      // The offset is that of the damaged record's start.
+      assert(error.offset <= inEarlyRecord);
+      assertMatch(error.message, /corrupted at byte \d+: .* delete the directory raft\//);
+    });
+
+    await assertNothingLost(group);
+  });
+});
+
+for (const [owner, identity] of [["cluster", { clusterId: "other" }], ["node", { id: 2 }]] as const) {
+  Deno.test(`start() refuses another ${owner}'s log`, async () => {
+    await withStoppedNode(async (group, directory) => {
+      const error = await assertRejects(() => startOn(directory, identity), ForeignStoreError);
+
+      assertMatch(error.message, /"test"|node 1/);
+      await assertNothingLost(group);
+    });
   });
 }
 
-Deno.test("a node with a corrupt log does not start, names file and byte, and changes nothing", async () => {
+Deno.test("start() refuses a log of a newer format", async () => {
   await withStoppedNode(async (group, directory) => {
-    const file = await firstSegment(directory);
-    const at = SEGMENT_HEADER_BYTES + 300;
-    const flip = (bytes: Uint8Array): void => {
-      bytes[at] = (bytes[at] ?? 0) ^ 0x10;
-    };
-
-    await withChange(file, flip, async () => {
-      const server = serverOn(createFileLogStore(directory));
-      const error = await assertRejects(() => server.start(), CorruptLogError);
-
-      assertEquals(error.file, file);
-      assert(error.offset <= at);
-      assertMatch(error.message, /corrupted at byte \d+: .* delete the directory raft\//);
-      await server.stop();
+    await withChange(await firstSegment(directory), raiseFormatVersion, async () => {
+      await assertRejects(() => startOn(directory), NewerFormatError, RAFT.newerFormat);
     });
 
     await assertNothingLost(group);
   });
 });
 
-Deno.test("a node does not start on another cluster's or another node's log, and leaves it alone", async () => {
-  await withStoppedNode(async (group, directory) => {
-    for (const [clusterId, id] of [["other", 1], ["test", 2]] as const) {
-      const server = serverOn(createFileLogStore(directory), clusterId, id);
-      const error = await assertRejects(() => server.start(), ForeignStoreError);
-      assertMatch(error.message, /"test"|node 1/);
-      await server.stop();
-    }
-    await assertNothingLost(group);
-  });
-});
-
-Deno.test("a node does not start on a log of a newer format, and leaves it alone", async () => {
-  await withStoppedNode(async (group, directory) => {
-    const file = await firstSegment(directory);
-    const crcAt = SEGMENT_HEADER_BYTES - 8;
-    const raiseVersion = (bytes: Uint8Array): void => {
-      const view = new DataView(bytes.buffer);
-      view.setUint32(8, FORMAT_VERSION + 1, true);
-      view.setUint32(crcAt, crc32(bytes.subarray(0, crcAt)), true);
-    };
-
-    await withChange(file, raiseVersion, async () => {
-      const server = serverOn(createFileLogStore(directory));
-      const error = await assertRejects(() => server.start(), NewerFormatError);
-
-      assertStringIncludes(error.message, RAFT.newerFormat);
-      await server.stop();
-    });
-
-    await assertNothingLost(group);
-  });
-});
-
-Deno.test("a node does not start on a directory that another one uses", async () => {
+Deno.test("start() refuses a directory that is in use, without disturbing its user", async () => {
   await withTempDirectory(async (path) => {
     await withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
       const leader = await groupLeader(group);
-      const server = serverOn(createFileLogStore(`${path}/1`));
 
-      await assertRejects(() => server.start(), StoreLockedError);
-      await server.stop();
+      await assertRejects(() => startOn(`${path}/${leader.id}`), StoreLockedError);
+
       await putAll(leader, ["after"]);
     });
   });
 });
 
-Deno.test("a storage failure stops the node and fails the pending proposal", async () => {
-  const failing = { now: false };
-  const storeOf = (path: string) => (id: number): RaftLogStore => {
-    const store = createFileLogStore(`${path}/${id}`);
-    return {
-      ...store,
-      append: async (batch) => {
-        if (failing.now) throw new Error("The disk is gone");
-        await store.append(batch);
-      },
-    };
-  };
+Deno.test("a storage failure stops the node with the error that its pending proposal gets", async () => {
   await withTempDirectory(async (path) => {
-    await withGroup({ size: 1, storeOf: storeOf(path) }, async (group) => {
+    let isFailing = false;
+    await withGroup({ size: 1, storeOf: () => failingStore(path, () => isFailing) }, async (group) => {
       const leader = await groupLeader(group);
       await putAll(leader, KEYS);
-      failing.now = true;
 
-      const lost = await raftError(putAll(leader, ["lost"]));
+      isFailing = true;
+      const error = await raftError(putAll(leader, ["lost"]));
 
-      assertEquals(lost.code, "storage_failed");
-      assertMatch(lost.message, /The disk is gone/);
-      assertEquals(await leader.server.stopped, lost);
-      failing.now = false;
+      assertEquals(error.code, "storage_failed");
+      assertMatch(error.message, /The disk is gone/);
+      assertEquals(await leader.server.stopped, error);
+
+      isFailing = false;
       await assertNothingLost(group);
     });
   });

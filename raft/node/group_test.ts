@@ -1,13 +1,18 @@
-// RaftServer on an in-memory network. `withGroup()` starts a cluster of key-value state machines, `putAll()` commits
-// keys through a node, and `untilGroup()` polls for a condition.
+// RaftServer on an in-memory network. `withGroup()` starts a cluster of key-value state machines, with IDs from 1.
+// `putAll()` commits keys through a node, so a test that ends with it checks that the cluster still accepts writes.
+// `untilGroup()` waits for a condition, and fails the test if it never holds.
+//
+// A learner is a member without a vote. A witness votes, but does not remain leader.
 
-import { assert, assertEquals, assertGreater } from "@std/assert";
+import { assert, assertEquals, assertGreater, assertRejects, assertStrictEquals } from "@std/assert";
+import { present } from "../../base/mod.ts";
 import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import {
   fileStores,
   followerOf,
   groupLeader,
   groupNode,
+  type GroupSettings,
   isGroupNodeRunning,
   keysOf,
   makeNode,
@@ -23,12 +28,15 @@ import {
   untilGroup,
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
+import type { NodeId } from "../core/mod.ts";
+import type { NewMember } from "./types.ts";
 
-const threeNodes = (): { size: number; storeOf: ReturnType<typeof memoryStores> } => ({
-  size: 3,
-  storeOf: memoryStores(),
-});
+const NO_LEADER = 0;
 
+const oneNode = (): GroupSettings => ({ size: 1, storeOf: memoryStores() });
+const threeNodes = (): GroupSettings => ({ size: 3, storeOf: memoryStores() });
+
+/** Asserts that the state machines of all running nodes are equal. */
 async function assertSameState(group: TestGroup): Promise<void> {
   const running = [...group.nodes.values()].filter(isGroupNodeRunning);
   const digests: number[] = [];
@@ -38,8 +46,39 @@ async function assertSameState(group: TestGroup): Promise<void> {
   assertEquals(new Set(digests).size, 1, `digests ${digests}`);
 }
 
-function others(group: TestGroup, node: TestServer): TestServer[] {
-  return [...group.nodes.values()].filter((other) => other !== node);
+function otherIds(group: TestGroup, node: TestServer): NodeId[] {
+  return [...group.nodes.keys()].filter((id) => id !== node.id);
+}
+
+function missingKeys(node: TestServer, keys: readonly string[]): string[] {
+  return keys.filter((key) => !nodeHasKey(node, key));
+}
+
+async function untilHasKeys(group: TestGroup, node: TestServer, keys: readonly string[]): Promise<void> {
+  await untilGroup(group, `node ${node.id} has every key`, () => missingKeys(node, keys).length === 0);
+}
+
+function memberIds({ server }: TestServer): NodeId[] {
+  return server.status().members.map(({ id }) => id);
+}
+
+/** What a node knows about a member. */
+function memberSeenBy(
+  { server }: TestServer,
+  id: NodeId,
+): ReturnType<TestServer["server"]["status"]>["members"][number] | undefined {
+  return server.status().members.find((member) => member.id === id);
+}
+
+/** Starts node 4 with an empty store, and adds it to the cluster. */
+async function addFourthNode(
+  group: TestGroup,
+  leader: TestServer,
+  member: Omit<NewMember, "id" | "incarnation">,
+): Promise<TestServer> {
+  const node = await restartGroupNode(group, 4);
+  await leader.server.addMember({ id: node.id, incarnation: node.server.status().incarnation, ...member });
+  return node;
 }
 
 Deno.test("RaftServer elects exactly one leader", async () => {
@@ -48,18 +87,19 @@ Deno.test("RaftServer elects exactly one leader", async () => {
 
     const roles = [...group.nodes.values()].map(({ server }) => server.status().role).sort();
     assertEquals(roles, ["follower", "follower", "leader"]);
-    assertEquals(leader.server.status().members.length, 3);
+    assertEquals(memberIds(leader), [1, 2, 3]);
   });
 });
 
-Deno.test("proposeOperation() on a follower is forwarded, and resolves once the follower has applied it", async () => {
+Deno.test("proposeOperation() on a follower resolves once that follower has applied the operation", async () => {
   await withGroup(threeNodes(), async (group) => {
     const follower = await followerOf(group);
 
-    const [applied] = await putAll(follower, ["forwarded"]);
+    const { index } = await follower.server.proposeOperation(put("forwarded"));
 
     assert(nodeHasKey(follower, "forwarded"));
-    assertGreater(applied?.index ?? 0, 1);
+    // Entry 1 is the initial configuration.
+    assertGreater(index, 1);
     await assertSameState(group);
   });
 });
@@ -68,23 +108,27 @@ Deno.test("read() on a follower sees what was acknowledged on the leader before"
   await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const follower = await followerOf(group);
+
     for (const key of keysOf("k", 50)) {
       await putAll(leader, [key]);
-      assert(await follower.server.read(() => nodeHasKey(follower, key)), key);
+      const isSeen = await follower.server.read(() => nodeHasKey(follower, key));
+
+      assert(isSeen, key);
     }
   });
 });
 
-Deno.test("read() rethrows the query's error, and the node keeps running", async () => {
+Deno.test("read() rethrows the query's error without stopping the node", async () => {
   await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const thrown = new TypeError("the query is wrong");
-
-    const seen = await leader.server.read(() => {
+    const query = (): never => {
       throw thrown;
-    }).catch((error) => error);
+    };
 
-    assertEquals(seen, thrown);
+    const error = await assertRejects(() => leader.server.read(query));
+
+    assertStrictEquals(error, thrown);
     await putAll(leader, ["after"]);
   });
 });
@@ -112,170 +156,189 @@ Deno.test("forceElection() on a follower makes it the leader", async () => {
   });
 });
 
-Deno.test("stop() on the leader transfers leadership, and the others keep committing", async () => {
+Deno.test("the others carry on after stop() on the leader", async () => {
   await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
-    await putAll(leader, keysOf("before", 10));
+    const keys = keysOf("before", 10);
+    await putAll(leader, keys);
 
     await leader.server.stop();
 
-    assertEquals(await leader.server.stopped, null);
-    const rest = others(group, leader).map(({ id }) => id);
-    const next = await groupLeader(group, rest);
+    assertEquals(await leader.server.stopped, null, "it stopped without an error");
+    const next = await groupLeader(group, otherIds(group, leader));
     await putAll(next, keysOf("after", 10));
-    for (const key of keysOf("before", 10)) assert(nodeHasKey(next, key), key);
+    assertEquals(missingKeys(next, keys), []);
   });
 });
 
-Deno.test("a leader that dies is replaced, and comes back without losing anything", async () => {
+Deno.test("a leader that died catches up with its successor after a restart", async () => {
   await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
-    const rest = others(group, leader).map(({ id }) => id);
-    await putAll(leader, keysOf("before", 20));
-
+    const before = keysOf("before", 20);
+    const meanwhile = keysOf("meanwhile", 20);
+    await putAll(leader, before);
     await leader.server.stop({ transferLeadership: false });
-    const next = await groupLeader(group, rest);
-    await putAll(next, keysOf("without", 20));
+    await putAll(await groupLeader(group, otherIds(group, leader)), meanwhile);
+
     const restarted = await restartGroupNode(group, leader.id);
 
-    const keys = [...keysOf("before", 20), ...keysOf("without", 20)];
-    await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(restarted, key)));
+    await untilHasKeys(group, restarted, [...before, ...meanwhile]);
     await assertSameState(group);
   });
 });
 
-Deno.test("an isolated leader rejects linearizable reads, is replaced, and catches up after the partition", async () => {
+Deno.test("an isolated leader", async (t) => {
+  // The steps share a cluster, and run in order.
   await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, ["before"]);
     group.network.isolate(leader.id, true);
 
-    const read = leader.server.read(() => null, { timeoutMs: 1000 });
-    assertEquals((await raftError(read)).code, "no_quorum");
-    await untilGroup(group, "no leader", () => leader.server.status().leaderId === 0);
-    const rest = others(group, leader).map(({ id }) => id);
-    const next = await groupLeader(group, rest);
-    await putAll(next, ["meanwhile"]);
-    assertEquals(nodeHasKey(leader, "meanwhile"), false);
-    const stale = await leader.server.read(() => nodeHasKey(leader, "before"), { consistency: "stale" });
-    assert(stale);
+    await t.step("rejects a linearizable read", async () => {
+      const error = await raftError(leader.server.read(() => null, { timeoutMs: 1000 }));
 
-    group.network.isolate(leader.id, false);
-    await untilGroup(group, "it catches up", () => nodeHasKey(leader, "meanwhile"));
-    await assertSameState(group);
-  });
-});
-
-Deno.test("members are added as learners, become voters, and are removed again", async () => {
-  await withGroup(threeNodes(), async (group) => {
-    const leader = await groupLeader(group);
-    await putAll(leader, keysOf("k", 100));
-    const added = await restartGroupNode(group, 4);
-    const { incarnation } = added.server.status();
-
-    await leader.server.addMember({ id: 4, incarnation, address: "four" });
-    await untilGroup(
-      group,
-      "4 votes",
-      () =>
-        added.server.status().members.some(({ id, role, address }) =>
-          id === 4 && role === "voter" && address === "four"
-        ),
-    );
-    await untilGroup(group, "4 has everything", () => keysOf("k", 100).every((key) => nodeHasKey(added, key)));
-    await untilGroup(group, "the change is over", () => {
-      const { commitIndex, configurationIndex } = leader.server.status();
-      return commitIndex >= configurationIndex;
+      assertEquals(error.code, "no_quorum");
     });
 
-    await leader.server.moveMember(4, "elsewhere");
-    await leader.server.removeMember(4);
-    const ids = leader.server.status().members.map(({ id }) => id);
-    assertEquals(ids, [1, 2, 3]);
-    await putAll(leader, ["after"]);
+    await t.step("steps down", async () => {
+      await untilGroup(group, "no leader", () => leader.server.status().leaderId === NO_LEADER);
+    });
+
+    await t.step("misses what its successor commits", async () => {
+      const next = await groupLeader(group, otherIds(group, leader));
+
+      await putAll(next, ["meanwhile"]);
+
+      assertEquals(nodeHasKey(leader, "meanwhile"), false);
+    });
+
+    await t.step("still serves a stale read", async () => {
+      const isSeen = await leader.server.read(() => nodeHasKey(leader, "before"), { consistency: "stale" });
+
+      assert(isSeen);
+    });
+
+    await t.step("catches up after the partition", async () => {
+      group.network.isolate(leader.id, false);
+
+      await untilHasKeys(group, leader, ["meanwhile"]);
+      await assertSameState(group);
+    });
   });
 });
 
-Deno.test("promoteMember() promotes a member that was added as a permanent learner", async () => {
+Deno.test("an added member", async (t) => {
+  // The steps share a cluster, and run in order.
   await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
-    const added = await restartGroupNode(group, 4);
-    const { incarnation } = added.server.status();
-    const member = { id: 4, incarnation, address: "", role: "learner" } as const;
+    const keys = keysOf("k", 100);
+    await putAll(leader, keys);
+    const added = await addFourthNode(group, leader, { address: "four" });
 
-    await leader.server.addMember(member);
+    await t.step("becomes a voter automatically", async () => {
+      await untilGroup(group, "it votes", () => memberSeenBy(added, added.id)?.role === "voter");
+
+      assertEquals(memberSeenBy(added, added.id)?.address, "four");
+    });
+
+    await t.step("receives the earlier writes", () => untilHasKeys(group, added, keys));
+
+    await t.step("can be moved to another address", async () => {
+      await untilGroup(group, "its promotion is committed", () => {
+        const { commitIndex, configurationIndex } = leader.server.status();
+        return commitIndex >= configurationIndex;
+      });
+
+      await leader.server.moveMember(added.id, "elsewhere");
+
+      assertEquals(memberSeenBy(leader, added.id)?.address, "elsewhere");
+    });
+
+    await t.step("can be removed", async () => {
+      await leader.server.removeMember(added.id);
+
+      assertEquals(memberIds(leader), [1, 2, 3]);
+      await putAll(leader, ["after"]);
+    });
+  });
+});
+
+Deno.test("a member that was added as a learner stays one until promoteMember()", async () => {
+  await withGroup(threeNodes(), async (group) => {
+    const leader = await groupLeader(group);
+    const added = await addFourthNode(group, leader, { address: "", role: "learner" });
     await putAll(leader, ["x"]);
-    await untilGroup(group, "4 has it", () => nodeHasKey(added, "x"));
-    assertEquals(roleOf(leader, 4), "learner");
-    // The leader hears of it a message later.
-    await untilGroup(group, "the leader knows", () => {
-      const { members, commitIndex } = leader.server.status();
-      return members.some(({ id, matchIndex }) => id === 4 && matchIndex === commitIndex);
+    await untilHasKeys(group, added, ["x"]);
+    await untilGroup(group, "the leader knows that it has caught up", () => {
+      return memberSeenBy(leader, added.id)?.matchIndex === leader.server.status().commitIndex;
     });
-    await leader.server.promoteMember(4, "witness");
+    assertEquals(memberSeenBy(leader, added.id)?.role, "learner");
 
-    assertEquals(roleOf(leader, 4), "witness");
+    await leader.server.promoteMember(added.id, "witness");
+
+    assertEquals(memberSeenBy(leader, added.id)?.role, "witness");
   });
 });
-
-function roleOf({ server }: TestServer, id: number): string | undefined {
-  return server.status().members.find((member) => member.id === id)?.role;
-}
 
 Deno.test("removeMember() of the leader itself hands leadership over", async () => {
   await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
-    const rest = others(group, leader).map(({ id }) => id);
+    const rest = otherIds(group, leader);
 
     await leader.server.removeMember(leader.id);
 
     const next = await groupLeader(group, rest);
-    assertEquals(next.server.status().members.map(({ id }) => id), rest);
+    assertEquals(memberIds(next), rest);
     await putAll(next, ["after"]);
   });
 });
 
-Deno.test("a full restart from the file store keeps every acknowledged write", async () => {
+/** Restarts all nodes at once, and returns the new leader. */
+async function restartAll(group: TestGroup): Promise<TestServer> {
+  await stopGroup(group);
+  for (const id of [...group.nodes.keys()]) await restartGroupNode(group, id);
+  return await groupLeader(group);
+}
+
+async function assertAllNodesHave(group: TestGroup, keys: readonly string[]): Promise<void> {
+  for (const node of group.nodes.values()) {
+    assertEquals(await node.server.read(() => missingKeys(node, keys)), [], `node ${node.id}`);
+  }
+  await assertSameState(group);
+}
+
+Deno.test("full restarts from snapshots and logs on disk keep every acknowledged write", async () => {
   await withTempDirectory(async (path) => {
-    const settings = { size: 3, storeOf: fileStores(path), cluster: { snapshotDistance: 40 } };
-    await withGroup(settings, async (group) => {
+    await withGroup({ size: 3, storeOf: fileStores(path), cluster: { snapshotDistance: 40 } }, async (group) => {
       const keys = keysOf("k", 250);
       await putAll(await groupLeader(group), keys);
-      const term = groupNode(group, 1).server.status().term;
+      const termBefore = groupNode(group, 1).server.status().term;
 
-      for (let round = 0; round < 2; round++) {
-        await stopGroup(group);
-        for (const id of [1, 2, 3]) await restartGroupNode(group, id);
-        const leader = await groupLeader(group);
-        assertGreater(leader.server.status().term, term);
+      for (const key of ["after the first restart", "after the second restart"]) {
+        const leader = await restartAll(group);
+        assertGreater(leader.server.status().term, termBefore);
+        await putAll(leader, [key]);
+        keys.push(key);
 
-        await putAll(leader, [`round${round}`]);
-        keys.push(`round${round}`);
-        for (const node of group.nodes.values()) {
-          await node.server.read(() => {
-            for (const key of keys) {
-              assert(nodeHasKey(node, key), `${node.id} ${key}`);
-            }
-          });
-        }
-        await assertSameState(group);
+        await assertAllNodesHave(group, keys);
       }
-      assertGreater(groupNode(group, 1).server.status().snapshotIndex, 0);
+      assertGreater(groupNode(group, 1).server.status().snapshotIndex, 0, "the restarts used a snapshot");
     });
   });
 });
 
 Deno.test("a few large entries trigger compaction", async () => {
-  await withGroup({ size: 1, storeOf: memoryStores() }, async (group) => {
+  await withGroup(oneNode(), async (group) => {
     const { server } = await groupLeader(group);
-    const large = put("key", "x".repeat(1_000_000));
-    for (let count = 0; count < 20; count++) await server.proposeOperation(large);
+    const oneMegabyte = put("key", "x".repeat(1_000_000));
 
-    await untilGroup(group, "a shorter log", () => server.status().logSizeBytes < 13_000_000);
+    for (let count = 0; count < 20; count++) await server.proposeOperation(oneMegabyte);
+
+    await untilGroup(group, "far less than the 20 MB are left", () => server.status().logSizeBytes < 13_000_000);
   });
 });
 
-Deno.test("a node that is stopped while it opens its store stays stopped, and releases the store", async () => {
+Deno.test("stop() cancels a start() that is still opening its store", async () => {
   await withTempDirectory((path) =>
     withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
       await stopGroup(group);
@@ -285,37 +348,32 @@ Deno.test("a node that is stopped while it opens its store stays stopped, and re
       await server.stop();
 
       assertEquals((await starting).code, "stopped");
+      // This would fail if the directory were still locked.
       await restartGroupNode(group, 1);
     })
   );
 });
 
-for (const kind of ["memory", "files"] as const) {
-  Deno.test(`a lagging member installs a snapshot during writes (store: ${kind})`, async () => {
+for (const [where, storesIn] of [["in memory", memoryStores], ["on disk", fileStores]] as const) {
+  Deno.test(`a lagging member installs a snapshot ${where} while writes continue`, async () => {
     await withTempDirectory(async (path) => {
-      const storeOf = kind === "memory" ? memoryStores() : fileStores(path);
-      const cluster = { snapshotDistance: 20 };
-      await withGroup({ size: 3, storeOf, cluster }, async (group) => {
+      await withGroup({ size: 3, storeOf: storesIn(path), cluster: { snapshotDistance: 20 } }, async (group) => {
         const leader = await groupLeader(group);
         const lagging = await followerOf(group);
+        const missed = keysOf("missed", 150);
+        const concurrent = keysOf("concurrent", 200);
         group.network.isolate(lagging.id, true);
-        await putAll(leader, keysOf("away", 150));
-        const { lastIndex } = lagging.server.status();
-        await untilGroup(
-          group,
-          "the leader's log to go on without it",
-          () => leader.server.status().firstIndex > lastIndex + 1,
-        );
+        await putAll(leader, missed);
+        const neededIndex = lagging.server.status().lastIndex + 1;
+        await untilGroup(group, "the leader has compacted", () => leader.server.status().firstIndex > neededIndex);
 
-        const writing = putAll(leader, keysOf("meanwhile", 200));
+        const writing = putAll(leader, concurrent);
         group.network.isolate(lagging.id, false);
-        await untilGroup(
-          group,
-          "the snapshot",
-          () => lagging.server.status().firstIndex > lastIndex + 1 && nodeHasKey(lagging, "away99"),
-        );
+
+        await untilGroup(group, "the snapshot is installed", () => lagging.server.status().firstIndex > neededIndex);
+        await untilHasKeys(group, lagging, missed);
         await writing;
-        await untilGroup(group, "it catches up", () => nodeHasKey(lagging, "meanwhile199"));
+        await untilHasKeys(group, lagging, concurrent);
         await assertSameState(group);
       });
     });
@@ -323,33 +381,42 @@ for (const kind of ["memory", "files"] as const) {
 }
 
 Deno.test("a node restarts from the snapshot that takeSnapshot() wrote", async () => {
-  await withGroup({ ...threeNodes(), size: 1 }, async (group) => {
+  await withGroup(oneNode(), async (group) => {
     const node = await groupLeader(group);
-    await putAll(node, keysOf("k", 30));
+    const keys = keysOf("k", 30);
+    await putAll(node, keys);
     node.server.takeSnapshot();
-    const index = await untilGroup(group, "the snapshot", () => node.server.status().snapshotIndex || null);
+    await untilGroup(group, "the snapshot", () => node.server.status().snapshotIndex > 0);
+    const { snapshotIndex } = node.server.status();
     await putAll(node, ["after"]);
-    await stopGroup(group);
 
+    await stopGroup(group);
     const restarted = await restartGroupNode(group, 1);
-    assertEquals(restarted.server.status().snapshotIndex, index);
-    await untilGroup(
-      group,
-      "all of it",
-      () => [...keysOf("k", 30), "after"].every((key) => nodeHasKey(restarted, key)),
-    );
+
+    assertEquals(restarted.server.status().snapshotIndex, snapshotIndex);
+    await untilHasKeys(group, restarted, [...keys, "after"]);
   });
 });
 
-Deno.test("readLog() returns committed entries within the log's bounds", async () => {
-  await withGroup({ ...threeNodes(), size: 1 }, async (group) => {
+Deno.test("readLog(from, limit) ends at the last committed entry", async () => {
+  await withGroup(oneNode(), async (group) => {
     const { server } = await groupLeader(group);
+
     const { index } = await server.proposeOperation(put("k"));
 
-    const indexes = server.readLog(index, 10).map((entry) => entry.index);
-    assertEquals(indexes, [index]);
+    assertEquals(server.readLog(index, 10).map((entry) => entry.index), [index]);
     assertEquals(server.readLog(index + 1, 10), []);
-    assertEquals(server.readLog(1, 1)[0]?.kind, "configuration");
-    assertEquals(server.readLog(-5, 1).length, 1);
+  });
+});
+
+Deno.test("readLog(from, limit) starts no earlier than the first entry", async () => {
+  await withGroup(oneNode(), async (group) => {
+    const { server } = await groupLeader(group);
+
+    await server.proposeOperation(put("k"));
+
+    const first = present(server.readLog(1, 1)[0], "the first entry");
+    assertEquals(first.kind, "configuration");
+    assertEquals(server.readLog(-5, 1), [first]);
   });
 });

@@ -1,3 +1,5 @@
+// Raft servers with key-value state machines, connected by the real HTTP transport on localhost.
+
 import { assert } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import { bootstrapServers } from "../../docs/examples/bootstrap_servers.ts";
@@ -9,7 +11,8 @@ import { createMemoryLogStore } from "../log/mod.ts";
 import { createHttpTransport } from "../transport/mod.ts";
 import { createRaftServer } from "./server.ts";
 
-const TIMEOUT_MS = 30_000;
+/** Long enough for an election on a busy machine. */
+const OPTIONS = { timeoutMs: 30_000 };
 const SECRET = new TextEncoder().encode("the secret of a test");
 
 function nodeAt(id: NodeId, port: number): TestServer {
@@ -25,32 +28,38 @@ function nodeAt(id: NodeId, port: number): TestServer {
   return { id, server, machine };
 }
 
-Deno.test("three nodes over HTTP keep serving writes and reads after their leader stops", async () => {
-  const ports = new Map([1, 2, 3].map((id) => [id, freePort()]));
-  const nodes = [...ports].map(([id, port]) => nodeAt(id, port));
-  const addresses = [...ports].map(([id, port]) => [id, `127.0.0.1:${port}`] as const);
+/** Bootstraps a cluster of nodes 1 to 3, runs a test and stops them. */
+async function withThreeNodes(run: (nodes: TestServer[]) => Promise<void>): Promise<void> {
+  const ports = [1, 2, 3].map((id) => ({ id, port: freePort() }));
+  const nodes = ports.map(({ id, port }) => nodeAt(id, port));
   try {
-    const servers = nodes.map(({ id, server }) => [id, server] as const);
-    await bootstrapServers(new Map(servers), new Map(addresses));
-    const { server } = present(nodes[0], "node 1");
-    await server.proposeOperation(put("before"), { timeoutMs: TIMEOUT_MS });
-    const { leaderId } = server.status();
-    const leader = present(nodes[leaderId - 1], `node ${leaderId}`);
-
-    await leader.server.stop({ transferLeadership: false });
-
-    for (const node of nodes.filter(({ id }) => id !== leaderId)) {
-      await assertServes(node);
-    }
+    const servers = new Map(nodes.map(({ id, server }) => [id, server]));
+    const addresses = new Map(ports.map(({ id, port }) => [id, `127.0.0.1:${port}`]));
+    await bootstrapServers(servers, addresses);
+    await run(nodes);
   } finally {
     for (const { server } of nodes) await server.stop({ transferLeadership: false });
   }
-});
-
-async function assertServes(node: TestServer): Promise<void> {
-  const key = `after${node.id}`;
-  const options = { timeoutMs: TIMEOUT_MS };
-  await node.server.proposeOperation(put(key), options);
-  const seen = await node.server.read(() => nodeHasKey(node, "before") && nodeHasKey(node, key), options);
-  assert(seen, key);
 }
+
+/** A linearizable read of whether a key exists. */
+function readsKey(node: TestServer, key: string): Promise<boolean> {
+  return node.server.read(() => nodeHasKey(node, key), OPTIONS);
+}
+
+Deno.test("three nodes over HTTP keep serving after their leader stops", async () => {
+  await withThreeNodes(async (nodes) => {
+    const { server } = present(nodes[0], "node 1");
+    await server.proposeOperation(put("before"), OPTIONS);
+    const leader = present(nodes.find(({ id }) => id === server.status().leaderId), "the leader");
+
+    await leader.server.stop({ transferLeadership: false });
+
+    for (const survivor of nodes.filter((node) => node !== leader)) {
+      const key = `after${survivor.id}`;
+      await survivor.server.proposeOperation(put(key), OPTIONS);
+      assert(await readsKey(survivor, "before"));
+      assert(await readsKey(survivor, key));
+    }
+  });
+});

@@ -1,4 +1,7 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+// A Raft server whose state machine has a bug. Skipping an entry would make the nodes diverge, so the node stops
+// instead, and `server.stopped` resolves with the reason. `putAll()` commits keys through a node.
+
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import type { KvMachine } from "../../server/kv/machine.ts";
 import {
@@ -7,6 +10,7 @@ import {
   keysOf,
   memoryStores,
   nodeHasKey,
+  put,
   putAll,
   raftError,
   restartGroupNode,
@@ -17,16 +21,10 @@ import {
 import type { NodeId } from "../core/mod.ts";
 import type { RaftStateMachine } from "../ports.ts";
 
-const applyFailedMessage = (index: number): RegExp => new RegExp(`entry ${index} of term \\d+ \\(custom`);
-const snapshotFailedMessage = (index: number): RegExp => new RegExp(`to create a snapshot at index ${index}`);
-
-/** Which nodes' state machines are currently broken. */
-interface Fault {
-  ids: NodeId[];
-}
-
+/** Wraps a state machine so that it misbehaves while `isBroken()` holds. */
 type FaultInjector = (machine: KvMachine, isBroken: () => boolean) => RaftStateMachine;
 
+/** Copies a machine's methods into a plain object, so that one can be overridden. */
 function methodsOf(machine: RaftStateMachine): RaftStateMachine {
   return {
     applyOperation: machine.applyOperation.bind(machine),
@@ -36,7 +34,6 @@ function methodsOf(machine: RaftStateMachine): RaftStateMachine {
   };
 }
 
-/** Throws when it applies anything. */
 const throwsInApply: FaultInjector = (machine, isBroken) => ({
   ...methodsOf(machine),
   applyOperation: (operation, index) => {
@@ -45,106 +42,129 @@ const throwsInApply: FaultInjector = (machine, isBroken) => ({
   },
 });
 
+const throwsInSnapshot: FaultInjector = (machine, isBroken) => ({
+  ...methodsOf(machine),
+  createSnapshot: (index) => {
+    if (isBroken()) throw new RangeError("no such branch");
+    return machine.createSnapshot(index);
+  },
+});
+
+const forgetsAppliedIndex: FaultInjector = (machine, isBroken) => ({
+  ...methodsOf(machine),
+  getLastAppliedIndex: () => isBroken() ? 0 : machine.getLastAppliedIndex(),
+});
+
+/** Runs a test with a cluster in which the fault affects the nodes that the test puts into `broken`. */
 async function withFault(
-  size: number,
-  inject: FaultInjector,
-  run: (group: TestGroup, fault: Fault) => Promise<void>,
+  { size, fault }: { size: number; fault: FaultInjector },
+  run: (group: TestGroup, broken: Set<NodeId>) => Promise<void>,
 ): Promise<void> {
-  const fault: Fault = { ids: [] };
-  const settings = {
-    size,
-    storeOf: memoryStores(),
-    wrapMachine: (machine: KvMachine, id: NodeId) => inject(machine, () => fault.ids.includes(id)),
-  };
-  await withGroup(settings, (group) => run(group, fault));
+  const broken = new Set<NodeId>();
+  const wrapMachine = (machine: KvMachine, id: NodeId): RaftStateMachine => fault(machine, () => broken.has(id));
+  await withGroup({ size, storeOf: memoryStores(), wrapMachine }, (group) => run(group, broken));
 }
 
-Deno.test("a state machine that throws stops its node at that entry, which is never skipped", async () => {
-  await withFault(1, throwsInApply, async (group, fault) => {
-    const leader = await groupLeader(group);
-    const [last] = await putAll(leader, ["before"]);
-    fault.ids = [1];
+Deno.test("a node whose state machine throws on an entry", async (t) => {
+  // The steps share a node, and run in order.
+  await withFault({ size: 1, fault: throwsInApply }, async (group, broken) => {
+    const node = await groupLeader(group);
+    const before = await node.server.proposeOperation(put("before"));
+    broken.add(node.id);
 
-    const error = await raftError(putAll(leader, ["poison"]));
+    const hasStopped = await t.step("stops with an error that names the entry", async () => {
+      const error = await raftError(putAll(node, ["poison"]));
 
-    const index = present(last, "the entry before").index + 1;
-    assertEquals(error.code, "apply_failed");
-    assertMatch(error.message, applyFailedMessage(index));
-    assertMatch(error.message, /no such branch; fix the state machine/);
-    assertEquals(await leader.server.stopped, error);
+      assertEquals(error.code, "apply_failed");
+      assertMatch(error.message, new RegExp(`entry ${before.index + 1} of term \\d+ \\(custom`));
+      assertStringIncludes(error.message, "no such branch; fix the state machine");
+      assertEquals(await node.server.stopped, error);
+    });
+    // The next step would wait forever.
+    if (!hasStopped) return;
 
-    // As long as the machine is broken, the node stops at the same place.
-    const again = await restartGroupNode(group, 1);
-    const second = await again.server.stopped;
-    assertEquals(second?.code, "apply_failed");
+    await t.step("stops again after a restart", async () => {
+      const restarted = await restartGroupNode(group, node.id);
 
-    fault.ids = [];
-    const restarted = await restartGroupNode(group, 1);
-    await untilGroup(group, "it goes on from there", () => nodeHasKey(restarted, "poison"));
-    assert(nodeHasKey(restarted, "before"));
-    await putAll(restarted, ["after"]);
+      const error = await restarted.server.stopped;
+      assertEquals(error?.code, "apply_failed");
+    });
+
+    await t.step("applies the entry once the machine is fixed", async () => {
+      broken.clear();
+      const restarted = await restartGroupNode(group, node.id);
+
+      await untilGroup(group, "the entry is applied", () => nodeHasKey(restarted, "poison"));
+      assert(nodeHasKey(restarted, "before"));
+      await putAll(restarted, ["after"]);
+    });
   });
 });
 
-Deno.test("a follower whose machine throws stops alone, and catches up once it is fixed", async () => {
-  await withFault(3, throwsInApply, async (group, fault) => {
+Deno.test("a follower whose state machine throws", async (t) => {
+  // The steps share a cluster, and run in order.
+  await withFault({ size: 3, fault: throwsInApply }, async (group, broken) => {
     const leader = await groupLeader(group);
-    const broken = await followerOf(group);
+    const follower = await followerOf(group);
+    const whileBroken = keysOf("broken", 20);
+    const whileStopped = keysOf("stopped", 20);
     await putAll(leader, ["before"]);
-    fault.ids = [broken.id];
+    broken.add(follower.id);
 
-    await putAll(leader, keysOf("meanwhile", 20));
-    assertEquals((await broken.server.stopped)?.code, "apply_failed");
-    await putAll(leader, keysOf("without", 20));
+    await t.step("stops without keeping the others from committing", async () => {
+      await putAll(leader, whileBroken);
 
-    fault.ids = [];
-    const restarted = await restartGroupNode(group, broken.id);
-    const keys = [...keysOf("meanwhile", 20), ...keysOf("without", 20)];
-    await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(restarted, key)));
-    assertEquals(
-      await restarted.server.read(() => restarted.machine.digest()),
-      await leader.server.read(() => leader.machine.digest()),
-    );
+      const error = await follower.server.stopped;
+      assertEquals(error?.code, "apply_failed");
+      await putAll(leader, whileStopped);
+    });
+
+    await t.step("catches up once the machine is fixed", async () => {
+      broken.clear();
+      const restarted = await restartGroupNode(group, follower.id);
+
+      const keys = [...whileBroken, ...whileStopped];
+      await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(restarted, key)));
+      assertEquals(
+        await restarted.server.read(() => restarted.machine.digest()),
+        await leader.server.read(() => leader.machine.digest()),
+      );
+    });
   });
 });
 
-Deno.test("a state machine that reports a wrong applied index stops its node", async () => {
-  const forgets: FaultInjector = (machine, isBroken) => ({
-    ...methodsOf(machine),
-    getLastAppliedIndex: () => isBroken() ? 0 : machine.getLastAppliedIndex(),
-  });
-  await withFault(1, forgets, async (group, fault) => {
-    const leader = await groupLeader(group);
+Deno.test("a node whose state machine reports a wrong applied index stops", async () => {
+  await withFault({ size: 1, fault: forgetsAppliedIndex }, async (group, broken) => {
+    const node = await groupLeader(group);
+    broken.add(node.id);
 
-    fault.ids = [1];
-    const error = await raftError(putAll(leader, ["k"]));
+    const error = await raftError(putAll(node, ["k"]));
 
     assertEquals(error.code, "apply_failed");
-    assertMatch(error.message, /getLastAppliedIndex\(\) returned 0 after/);
+    assertStringIncludes(error.message, "getLastAppliedIndex() returned 0 after");
   });
 });
 
-Deno.test("a machine that throws in its snapshot stops its node, and nothing is lost", async () => {
-  const throwsInSnapshot: FaultInjector = (machine, isBroken) => ({
-    ...methodsOf(machine),
-    createSnapshot: (index) => {
-      if (isBroken()) throw new RangeError("no such branch");
-      return machine.createSnapshot(index);
-    },
-  });
-  await withFault(1, throwsInSnapshot, async (group, fault) => {
-    const leader = await groupLeader(group);
-    const [last] = await putAll(leader, ["before"]);
-    fault.ids = [1];
+Deno.test("a node whose state machine throws in a snapshot", async (t) => {
+  // The steps share a node, and run in order.
+  await withFault({ size: 1, fault: throwsInSnapshot }, async (group, broken) => {
+    const node = await groupLeader(group);
+    const { index } = await node.server.proposeOperation(put("before"));
+    broken.add(node.id);
 
-    leader.server.takeSnapshot();
+    await t.step("stops with an error that names the snapshot's index", async () => {
+      node.server.takeSnapshot();
 
-    const error = await leader.server.stopped;
-    assertEquals(error?.code, "apply_failed");
-    const index = present(last, "the entry").index;
-    assertMatch(error?.message ?? "", snapshotFailedMessage(index));
-    fault.ids = [];
-    const restarted = await restartGroupNode(group, 1);
-    await untilGroup(group, "all of it", () => nodeHasKey(restarted, "before"));
+      const error = present(await node.server.stopped, "an error");
+      assertEquals(error.code, "apply_failed");
+      assertStringIncludes(error.message, `to create a snapshot at index ${index}`);
+    });
+
+    await t.step("has its data after a restart with a fixed machine", async () => {
+      broken.clear();
+      const restarted = await restartGroupNode(group, node.id);
+
+      await untilGroup(group, "the key is back", () => nodeHasKey(restarted, "before"));
+    });
   });
 });

@@ -1,3 +1,5 @@
+// How a Raft node calls the application's state machine. `assertWording()` compares a text with a recorded one.
+
 import { assertEquals, assertThrows } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
 import { createCounterMachine } from "../../docs/examples/counter_machine.ts";
@@ -11,7 +13,7 @@ import type { DiskSnapshotWriter, DriverDisk, DriverPorts } from "./driver_ports
 
 const assertWording = wordingOf(import.meta.url);
 
-/** A machine whose snapshots are a generator, which copies nothing before it is asked to. */
+/** A machine whose snapshot has a chunk for each number in `state`. As a generator, it reads them only on demand. */
 function lazyMachine(state: number[]): RaftStateMachine {
   return {
     ...createCounterMachine(),
@@ -22,19 +24,28 @@ function lazyMachine(state: number[]): RaftStateMachine {
   };
 }
 
-/** Starts a snapshot on a blocked disk. The returned function unblocks it, and returns each frame's last byte. */
-function beginSnapshot(machine: RaftStateMachine): () => unknown[] {
-  const written: unknown[] = [];
-  let open = (): void => {};
-  const writer: DiskSnapshotWriter = {
-    write(data, done): void {
-      written.push(data.at(-1));
-      done(null);
-    },
-    commit: () => written.push("committed"),
-    abort: () => {},
-  };
-  const disk: Pick<DriverDisk, "beginSnapshot"> = { beginSnapshot: (_meta, done) => open = () => done(writer) };
+/** A disk on which a snapshot cannot begin until `unblock()` is called. */
+class BlockedDisk implements Pick<DriverDisk, "beginSnapshot"> {
+  /** The last byte of each write. What precedes it is framing. */
+  readonly written: (number | undefined)[] = [];
+  isCommitted = false;
+  unblock = (): void => {};
+
+  beginSnapshot(_meta: unknown, done: (writer: DiskSnapshotWriter) => void): void {
+    const writer: DiskSnapshotWriter = {
+      write: (data, onWritten) => {
+        this.written.push(data.at(-1));
+        onWritten(null);
+      },
+      commit: () => this.isCommitted = true,
+      abort: () => {},
+    };
+    this.unblock = () => done(writer);
+  }
+}
+
+/** Creates the driver of a node that has applied its only entry. It has just the ports that a snapshot uses. */
+function createDriver(machine: RaftStateMachine, disk: Pick<DriverDisk, "beginSnapshot">): Driver {
   const ports = { disk, machine, observer: {}, random: seededRandom(1), nowMs: () => 0 } as DriverPorts;
   const driver = new Driver(
     {
@@ -50,32 +61,41 @@ function beginSnapshot(machine: RaftStateMachine): () => unknown[] {
     ports,
   );
   driver.applier.applied = 1;
-  driver.snapshots.take();
-  return () => {
-    open();
-    return written;
-  };
+  return driver;
 }
 
-Deno.test("Snapshots.take() captures the state at once, also from a generator", () => {
+Deno.test("Snapshots.take() captures the state at once, even from a generator", () => {
   const state = [1, 2];
-  const finish = beginSnapshot(lazyMachine(state));
+  const disk = new BlockedDisk();
+  const driver = createDriver(lazyMachine(state), disk);
 
+  driver.snapshots.take();
   state[0] = 9;
   state.push(9);
+  disk.unblock();
 
-  assertEquals(finish(), [1, 2, "committed"]);
+  assertEquals(disk.written, [1, 2]);
+  assertEquals(disk.isCommitted, true);
 });
 
-Deno.test("Snapshots.take() writes an empty snapshot", () => {
-  assertEquals(beginSnapshot(lazyMachine([]))(), ["committed"]);
+Deno.test("Snapshots.take() commits a snapshot of an empty state", () => {
+  const disk = new BlockedDisk();
+  const driver = createDriver(lazyMachine([]), disk);
+
+  driver.snapshots.take();
+  disk.unblock();
+
+  assertEquals(disk.written, []);
+  assertEquals(disk.isCommitted, true);
 });
 
 Deno.test("callStateMachine() wraps an exception in an apply_failed error that names the entry", async (t) => {
-  const error = assertThrows(() =>
-    callStateMachine("on entry 7", () => {
-      throw new Error("division by zero");
-    }), RaftError);
+  const apply = (): never => {
+    throw new Error("division by zero");
+  };
+
+  const error = assertThrows(() => callStateMachine("on entry 7", apply), RaftError);
+
   assertEquals(error.code, "apply_failed");
   await assertWording(t, error.message);
 });

@@ -1,4 +1,8 @@
-import { assert, assertEquals } from "@std/assert";
+// A node's pending proposals. They are numbered within a session, and every node keeps their results until the proposer
+// has acknowledged them, so that a proposal that is sent twice is applied once. To bound those results, a proposal is
+// sent only within a window of `SESSION_WINDOW` numbers from the oldest pending one.
+
+import { assert, assertEquals, assertStrictEquals } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import type { DriverPorts } from "./driver_ports.ts";
 import { PROPOSAL_SWEEP_MS, Proposals } from "./proposals.ts";
@@ -6,31 +10,40 @@ import { type CommandId, decodeSessionCommand } from "./session_command.ts";
 import { SESSION_WINDOW, Sessions } from "./sessions.ts";
 
 const TIMEOUT_MS = 60_000;
-const RESULT = new Uint8Array(1);
-const OPERATION = { kind: "custom", data: RESULT } as const;
+const OPERATION = { kind: "custom", data: new Uint8Array(1) } as const;
+/** Only the ports that proposals use. The clock stands at 0. */
 const PORTS = { observer: {}, random: seededRandom(1), nowMs: () => 0, wake: () => {} } as DriverPorts;
+const BEYOND_WINDOW = 10;
 
 /** A node with an open session and one unsent proposal. The test takes the role of the Raft log. */
-class Fixture {
+class TestNode {
   readonly proposals = new Proposals(PORTS);
   readonly sessions = new Sessions();
-  answered = 0;
+  /** The error codes of the proposals that have failed. */
+  readonly failures: string[] = [];
+  succeeded = 0;
 
   constructor() {
+    // The first proposal makes the node ask for a session.
     this.propose();
     this.proposals.takeUnsent();
     this.sessions.open(this.proposals.session, 1);
     this.proposals.onSessionOpened(this.proposals.session);
   }
 
-  propose(): void {
-    this.proposals.add(OPERATION, TIMEOUT_MS, (outcome) => {
-      assert("result" in outcome);
-      this.answered += 1;
-    });
+  get keptResults(): number | undefined {
+    return this.sessions.resultsOf(this.proposals.session)?.size;
   }
 
-  take(): CommandId[] {
+  propose(isWanted?: () => boolean): void {
+    this.proposals.add(OPERATION, TIMEOUT_MS, (outcome) => {
+      if ("code" in outcome) this.failures.push(outcome.code);
+      else this.succeeded += 1;
+    }, isWanted);
+  }
+
+  /** Returns the proposals that the node sends now. */
+  send(): CommandId[] {
     return this.proposals.takeUnsent().map(({ data }) => {
       const command = decodeSessionCommand(data);
       assert(command.kind === "operation");
@@ -38,53 +51,69 @@ class Fixture {
     });
   }
 
-  /** Applies a command, which must be new, and answers its proposal. */
+  /** Applies a proposal, which must be new, and completes it. */
   apply(id: CommandId): void {
     const result = new Uint8Array(1);
-    assert(this.sessions.applyOnce(id, id.sequence, () => result) === result);
-    this.proposals.onApplied(id.sequence, { index: id.sequence, result }, 0);
+    assertStrictEquals(this.sessions.applyOnce(id, id.sequence, () => result), result);
+    this.proposals.onApplied(id.sequence, { index: id.sequence, result }, PORTS.nowMs());
   }
 }
 
-Deno.test("Proposals.takeUnsent() holds back what is a whole window ahead of the oldest pending proposal", () => {
-  const node = new Fixture();
-  // The first proposal stays pending, while later ones are applied until the window is full.
-  const [lost, ...others] = node.take();
-  assertEquals([lost?.sequence, others], [1, []]);
-  const beyond = 10;
-  for (let count = 1; count < SESSION_WINDOW + beyond; count++) {
+/** Leaves the first proposal pending, and proposes until the window is exceeded. Whatever else is sent is applied. */
+function nodeWithFullWindow(): { node: TestNode; oldest: CommandId } {
+  const node = new TestNode();
+  const sent = node.send();
+  assertEquals(sent.map(({ sequence }) => sequence), [1]);
+  for (let count = 1; count < SESSION_WINDOW + BEYOND_WINDOW; count++) {
     node.propose();
-    for (const id of node.take()) node.apply(id);
+    for (const id of node.send()) node.apply(id);
   }
-  assertEquals(node.answered, SESSION_WINDOW - 1);
-  const results = node.sessions.resultsOf(node.proposals.session);
-  assertEquals(results?.size, SESSION_WINDOW - 1);
+  return { node, oldest: present(sent[0], "the first proposal") };
+}
 
-  // Applying it releases the proposals that were held back.
-  node.apply(present(lost, "the first"));
-  const rest = node.take();
-  assertEquals(rest.length, beyond);
-  for (const id of rest) node.apply(id);
-  assertEquals(node.answered, SESSION_WINDOW + beyond);
-  assertEquals(results?.size, beyond);
+Deno.test("Proposals holds back what is a whole window ahead of the oldest pending proposal", () => {
+  const { node } = nodeWithFullWindow();
+
+  assertEquals(node.succeeded, SESSION_WINDOW - 1);
+  assertEquals(node.keptResults, SESSION_WINDOW - 1);
+  assertEquals(node.failures, []);
 });
 
-Deno.test("a cancelled proposal that was not sent yet is dropped, and fails with no_quorum", () => {
-  const { proposals } = new Fixture();
-  const codes: unknown[] = [];
+Deno.test("Proposals moves the window on once the oldest proposal is applied", () => {
+  const { node, oldest } = nodeWithFullWindow();
+
+  node.apply(oldest);
+  const released = node.send();
+  for (const id of released) node.apply(id);
+
+  assertEquals(released.length, BEYOND_WINDOW);
+  assertEquals(node.succeeded, SESSION_WINDOW + BEYOND_WINDOW);
+  assertEquals(node.keptResults, BEYOND_WINDOW);
+});
+
+Deno.test("Proposals fails a cancelled proposal with no_quorum instead of sending it", () => {
+  const node = new TestNode();
+  node.send();
   let isWanted = true;
-  const add = (): void =>
-    proposals.add(OPERATION, TIMEOUT_MS, (outcome) => codes.push("code" in outcome && outcome.code), () => isWanted);
+  node.propose(() => isWanted);
 
-  add();
-  // This one and the fixture's own.
-  assertEquals(proposals.takeUnsent().length, 2);
-
-  add();
   isWanted = false;
-  assertEquals(proposals.takeUnsent().length, 0);
+  const sent = node.send();
+  node.proposals.sweep(PROPOSAL_SWEEP_MS, TIMEOUT_MS);
 
-  proposals.sweep(PROPOSAL_SWEEP_MS, TIMEOUT_MS);
-  // The first is in a log by now, so it is waited for.
-  assertEquals(codes, ["no_quorum"]);
+  assertEquals(sent, []);
+  assertEquals(node.failures, ["no_quorum"]);
+});
+
+Deno.test("Proposals keeps waiting for a cancelled proposal that was sent, as it may be applied", () => {
+  const node = new TestNode();
+  node.send();
+  let isWanted = true;
+  node.propose(() => isWanted);
+  assertEquals(node.send().length, 1);
+
+  isWanted = false;
+  node.proposals.sweep(PROPOSAL_SWEEP_MS, TIMEOUT_MS);
+
+  assertEquals(node.failures, []);
 });

@@ -1,76 +1,125 @@
+// A node's pending linearizable reads. `takeRequest(nowMs)` batches them into a request for the leader, which confirms
+// it with a log index. `answer(appliedIndex)` completes the reads whose index is applied, and `sweep(nowMs)`
+// handles timeouts. All reads are added at time 0.
+
 import { assertEquals } from "@std/assert";
-import { Reads } from "./reads.ts";
+import { present } from "../../base/mod.ts";
 import type { DriverPorts } from "./driver_ports.ts";
+import { Reads } from "./reads.ts";
 
 const RESEND_AFTER_MS = 1000;
-const PORTS = { nowMs: () => 0, wake: () => {} } as DriverPorts;
+const LONG_TIMEOUT_MS = 5000;
+const READ_INDEX = 7;
 
-/** Adds a read that records its outcome: an error code, or "read" on success. */
-function addRead(reads: Reads, outcomes: string[], deadlineMs: number): void {
-  reads.add(deadlineMs, (error) => outcomes.push(error?.code ?? "read"));
+function createReads(): Reads {
+  const portsThatReadsUse = { nowMs: () => 0, wake: () => {} } as DriverPorts;
+  const firstRequestId = 1;
+  return new Reads(portsThatReadsUse, firstRequestId);
 }
 
-Deno.test("Reads.sweep() fails a read at its deadline, even if its request is in flight", () => {
-  const reads = new Reads(PORTS, 1);
-  const outcomes: string[] = [];
-  addRead(reads, outcomes, 100);
-  reads.takeRequest(0);
+/** Adds a read. Its `state` changes from "pending" to "done" or an error code. */
+function addRead(reads: Reads, { timeoutMs = LONG_TIMEOUT_MS } = {}): { state: string } {
+  const read = { state: "pending" };
+  reads.add(timeoutMs, (error) => {
+    assertEquals(read.state, "pending", "a read completes only once");
+    read.state = error?.code ?? "done";
+  });
+  return read;
+}
+
+/** Sends the reads that are waiting, and returns the request's ID. */
+function sendRequest(reads: Reads, { nowMs = 0 } = {}): number {
+  return present(reads.takeRequest(nowMs), "a request");
+}
+
+function confirm(reads: Reads, requestId: number, index = READ_INDEX): void {
+  reads.onOutcome({ kind: "ready", requestId, index });
+}
+
+Deno.test("Reads completes a confirmed read only once its index is applied", () => {
+  const reads = createReads();
+  const read = addRead(reads);
+  confirm(reads, sendRequest(reads));
+
+  reads.answer(READ_INDEX - 1);
+  assertEquals(read.state, "pending");
+
+  reads.answer(READ_INDEX);
+  assertEquals(read.state, "done");
+});
+
+Deno.test("Reads fails an unconfirmed read with no_quorum after its timeout", () => {
+  const reads = createReads();
+  const read = addRead(reads, { timeoutMs: 100 });
+  sendRequest(reads);
 
   reads.sweep(99, RESEND_AFTER_MS);
-  assertEquals(outcomes, []);
+  assertEquals(read.state, "pending");
+
   reads.sweep(130, RESEND_AFTER_MS);
-  assertEquals(outcomes, ["no_quorum"]);
+  assertEquals(read.state, "no_quorum");
   assertEquals(reads.size, 0);
 });
 
-Deno.test("Reads.sweep() fails a confirmed read as busy if its index is not applied in time", () => {
-  const reads = new Reads(PORTS, 1);
-  const outcomes: string[] = [];
-  addRead(reads, outcomes, 100);
-  addRead(reads, outcomes, 500);
-  reads.takeRequest(0);
-  reads.onOutcome({ kind: "ready", requestId: 1, index: 7 });
+Deno.test("Reads fails a confirmed read as busy if its index is not applied within its own timeout", () => {
+  const reads = createReads();
+  const impatient = addRead(reads, { timeoutMs: 100 });
+  const patient = addRead(reads, { timeoutMs: 500 });
+  confirm(reads, sendRequest(reads));
 
   reads.sweep(130, RESEND_AFTER_MS);
-  assertEquals(outcomes, ["busy"]);
-  reads.answer(7);
-  assertEquals(outcomes, ["busy", "read"]);
+  assertEquals(impatient.state, "busy");
+  assertEquals(patient.state, "pending");
+
+  reads.answer(READ_INDEX);
+  assertEquals(impatient.state, "busy");
+  assertEquals(patient.state, "done");
 });
 
-Deno.test("Reads.sweep() resends a request whose response is overdue", () => {
-  const reads = new Reads(PORTS, 1);
-  const outcomes: string[] = [];
-  addRead(reads, outcomes, 5000);
-  reads.takeRequest(0);
+Deno.test("Reads resends a request whose response is overdue", () => {
+  const reads = createReads();
+  const read = addRead(reads);
+  sendRequest(reads);
 
-  reads.sweep(1000, RESEND_AFTER_MS);
-  const again = reads.takeRequest(1000);
-  reads.onOutcome({ kind: "ready", requestId: again ?? 0, index: 7 });
-  reads.answer(7);
-  assertEquals(outcomes, ["read"]);
+  const nowMs = RESEND_AFTER_MS;
+  reads.sweep(nowMs, RESEND_AFTER_MS);
+  confirm(reads, sendRequest(reads, { nowMs }));
+  reads.answer(READ_INDEX);
+
+  assertEquals(read.state, "done");
 });
 
-Deno.test("Reads.onOutcome() also confirms earlier requests, but not later ones", () => {
-  const reads = new Reads(PORTS, 1);
-  const outcomes: string[] = [];
+Deno.test("Reads applies a confirmation to earlier requests too", () => {
+  const reads = createReads();
+  const completed: string[] = [];
+  reads.add(LONG_TIMEOUT_MS, () => completed.push("earlier"));
+  sendRequest(reads);
+  reads.add(LONG_TIMEOUT_MS, () => completed.push("confirmed"));
+  confirm(reads, sendRequest(reads));
 
-  for (const name of ["lost", "answered", "later"]) {
-    reads.add(5000, () => outcomes.push(name));
-    reads.takeRequest(0);
-  }
-  reads.onOutcome({ kind: "ready", requestId: 2, index: 7 });
-  reads.answer(6);
-  assertEquals(outcomes, []);
+  reads.answer(READ_INDEX - 1);
+  assertEquals(completed, []);
 
-  reads.answer(7);
-  assertEquals(outcomes, ["lost", "answered"]);
+  reads.answer(READ_INDEX);
+  assertEquals(completed, ["earlier", "confirmed"]);
+});
 
-  // The late response to the first request does not confirm the third.
-  reads.onOutcome({ kind: "ready", requestId: 1, index: 8 });
-  reads.answer(8);
-  assertEquals(outcomes.length, 2);
+Deno.test("Reads never applies a confirmation to a later request, even if it arrives out of order", () => {
+  const reads = createReads();
+  addRead(reads);
+  const firstRequest = sendRequest(reads);
+  addRead(reads);
+  const secondRequest = sendRequest(reads);
+  const last = addRead(reads);
+  const lastRequest = sendRequest(reads);
+  const laterIndex = READ_INDEX + 1;
 
-  reads.onOutcome({ kind: "ready", requestId: 3, index: 8 });
-  reads.answer(8);
-  assertEquals(outcomes, ["lost", "answered", "later"]);
+  confirm(reads, secondRequest);
+  confirm(reads, firstRequest, laterIndex);
+  reads.answer(laterIndex);
+  assertEquals(last.state, "pending");
+
+  confirm(reads, lastRequest, laterIndex);
+  reads.answer(laterIndex);
+  assertEquals(last.state, "done");
 });

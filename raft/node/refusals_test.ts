@@ -1,4 +1,10 @@
-import { assertEquals, assertMatch, assertThrows } from "@std/assert";
+// The calls that a RaftServer refuses, each with an error code and a message that says what to do. `withGroup()` starts
+// a cluster of key-value state machines on an in-memory network, with IDs from 1, and `putAll()` commits keys.
+//
+// A member's incarnation is a positive number that identifies its data directory. A learner has no vote.
+
+import { assert, assertEquals, assertMatch, assertThrows } from "@std/assert";
+import { present } from "../../base/mod.ts";
 import { createKvMachine } from "../../server/kv/machine.ts";
 import {
   followerOf,
@@ -11,6 +17,8 @@ import {
   putAll,
   raftError,
   stopGroup,
+  type TestGroup,
+  type TestServer,
   untilGroup,
   withGroup,
 } from "../../tests/kits/raft/server/group_kit.ts";
@@ -32,8 +40,11 @@ const assertWording = wordingOf(import.meta.url);
 
 /** Mirrors the driver's limit. */
 const MAX_PENDING_PROPOSALS = 8192;
+const NO_LEADER = 0;
+const UNKNOWN_ID = 9;
 
-const settings = (size = 3): GroupSettings => ({ size, storeOf: memoryStores() });
+const oneNode = (): GroupSettings => ({ size: 1, storeOf: memoryStores() });
+const threeNodes = (): GroupSettings => ({ size: 3, storeOf: memoryStores() });
 
 async function assertRefused(request: Promise<unknown>, code: RaftErrorCode, message: RegExp): Promise<RaftError> {
   const error = await raftError(request);
@@ -42,12 +53,30 @@ async function assertRefused(request: Promise<unknown>, code: RaftErrorCode, mes
   return error;
 }
 
-function member(id: NodeId, incarnation = 7): NewMember {
-  return { id, incarnation, address: "" };
+function member(id: NodeId, changes: Partial<NewMember> = {}): NewMember {
+  return { id, incarnation: 7, address: "", ...changes };
 }
 
-Deno.test("proposeOperation() without forwarding names the leader", async () => {
-  await withGroup(settings(), async (group) => {
+function learner(id: NodeId): NewMember {
+  return member(id, { role: "learner" });
+}
+
+/** Waits for a leader that has committed in its term. Only then does it accept membership changes. */
+async function establishedLeader(group: TestGroup): Promise<TestServer> {
+  const leader = await groupLeader(group);
+  await putAll(leader, ["before"]);
+  return leader;
+}
+
+/** Waits for an established leader, and cuts it off from the others. */
+async function isolatedLeader(group: TestGroup): Promise<TestServer> {
+  const leader = await establishedLeader(group);
+  group.network.isolate(leader.id, true);
+  return leader;
+}
+
+Deno.test("a follower that may not forward a proposal names the leader", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const leader = await groupLeader(group);
     const { server } = await followerOf(group);
 
@@ -59,65 +88,60 @@ Deno.test("proposeOperation() without forwarding names the leader", async () => 
   });
 });
 
-Deno.test("a follower rejects membership changes and transfers, and names the leader", async () => {
-  await withGroup(settings(), async (group) => {
-    const { id } = await groupLeader(group);
+Deno.test("a follower refers administrative calls to the leader", async () => {
+  await withGroup(threeNodes(), async (group) => {
+    const leader = await groupLeader(group);
     const { server } = await followerOf(group);
-    for (const request of [server.addMember(member(4)), server.removeMember(1), server.transferLeadership()]) {
+
+    const requests = [server.addMember(member(4)), server.removeMember(1), server.transferLeadership()];
+
+    for (const request of requests) {
       const error = await assertRefused(request, "not_leader", /send the request to the leader/);
-      assertEquals(error.leader?.id, id);
+      assertEquals(error.leader?.id, leader.id);
     }
   });
 });
 
-Deno.test("a proposal that reaches no leader fails with no_quorum, and is never applied", async () => {
-  await withGroup(settings(), async (group) => {
-    const { id } = await groupLeader(group);
+Deno.test("a proposal that failed with no_quorum is never applied", async () => {
+  await withGroup(threeNodes(), async (group) => {
     const isolated = await followerOf(group);
     group.network.isolate(isolated.id, true);
-    await untilGroup(group, "no leader", () => isolated.server.status().leaderId === 0);
-
+    await untilGroup(group, "no leader", () => isolated.server.status().leaderId === NO_LEADER);
     const request = isolated.server.proposeOperation(put("k"), { timeoutMs: 100 });
     await assertRefused(request, "no_quorum", /nothing was changed/);
 
     group.network.isolate(isolated.id, false);
-    const leader = await groupLeader(group);
-    await putAll(leader, ["after"]);
-    await isolated.server.read(() => null);
-    assertEquals(nodeHasKey(isolated, "k"), false, `after ${id} led`);
+    await putAll(await groupLeader(group), ["after"]);
+
+    assertEquals(await isolated.server.read(() => nodeHasKey(isolated, "k")), false);
   });
 });
 
 Deno.test("a proposal on an isolated leader fails with outcome_unknown", async () => {
-  await withGroup(settings(), async (group) => {
-    const leader = await groupLeader(group);
-    await putAll(leader, ["before"]);
-    group.network.isolate(leader.id, true);
+  await withGroup(threeNodes(), async (group) => {
+    const { server } = await isolatedLeader(group);
 
-    const request = leader.server.proposeOperation(put("k"), { timeoutMs: 100 });
+    const request = server.proposeOperation(put("k"), { timeoutMs: 100 });
 
     await assertRefused(request, "outcome_unknown", /may still be applied/);
   });
 });
 
 Deno.test("a membership change on an isolated leader fails with outcome_unknown", async () => {
-  await withGroup(settings(), async (group) => {
-    const leader = await groupLeader(group);
-    await putAll(leader, ["before"]);
-    group.network.isolate(leader.id, true);
+  await withGroup(threeNodes(), async (group) => {
+    const { server } = await isolatedLeader(group);
 
-    const request = leader.server.addMember(member(4), { timeoutMs: 100 });
+    const request = server.addMember(member(4), { timeoutMs: 100 });
 
     await assertRefused(request, "outcome_unknown", /check the member list before/);
   });
 });
 
-Deno.test("a proposal beyond the pending limit is rejected as busy, and earlier ones succeed", async () => {
-  await withGroup(settings(1), async (group) => {
+Deno.test("proposals are refused as busy only while too many are pending", async () => {
+  await withGroup(oneNode(), async (group) => {
     const { server } = await groupLeader(group);
-    const keys = keysOf("k", MAX_PENDING_PROPOSALS);
+    const accepted = keysOf("k", MAX_PENDING_PROPOSALS).map((key) => server.proposeOperation(put(key)));
 
-    const accepted = keys.map((key) => server.proposeOperation(put(key)));
     const tooMany = server.proposeOperation(put("one too many"));
 
     await assertRefused(tooMany, "busy", /try again/);
@@ -126,30 +150,35 @@ Deno.test("a proposal beyond the pending limit is rejected as busy, and earlier 
   });
 });
 
-Deno.test("an operation over the limit is refused on any node, one at the limit is applied", async () => {
-  const cluster = { maxEntrySizeBytes: 1000 };
-  await withGroup({ ...settings(), cluster }, async (group) => {
-    const follower = await followerOf(group);
-    const { server } = follower;
-    const fits = put("key", "v".repeat(1000 - put("key", "").data.length - 1));
-    assertEquals(fits.data.length, 1000);
+Deno.test("a follower refuses an operation over maxEntrySizeBytes", async () => {
+  await withGroup({ ...threeNodes(), cluster: { maxEntrySizeBytes: 1000 } }, async (group) => {
+    const { server } = await followerOf(group);
     const tooLarge: RaftOperation = { kind: "custom", data: new Uint8Array(1001) };
 
-    await assertRefused(
-      server.proposeOperation(tooLarge),
-      "too_large",
-      /1001 bytes exceeds the limit of 1000 bytes; split it/,
-    );
-    await server.proposeOperation(fits);
+    const request = server.proposeOperation(tooLarge);
 
-    assertEquals(nodeHasKey(follower, "key"), true);
+    await assertRefused(request, "too_large", /1001 bytes exceeds the limit of 1000 bytes; split it/);
+    await server.proposeOperation(put("after"));
   });
 });
 
-Deno.test("an operation of an unknown kind is rejected, and the node keeps running", async () => {
-  await withGroup(settings(1), async (group) => {
+Deno.test("a follower accepts an operation of exactly maxEntrySizeBytes", async () => {
+  const operation = put("key", "v".repeat(1000));
+  await withGroup({ ...threeNodes(), cluster: { maxEntrySizeBytes: operation.data.length } }, async (group) => {
+    const follower = await followerOf(group);
+
+    await follower.server.proposeOperation(operation);
+
+    assert(nodeHasKey(follower, "key"));
+  });
+});
+
+Deno.test("an operation of an unknown kind is refused without stopping the node", async () => {
+  await withGroup(oneNode(), async (group) => {
     const leader = await groupLeader(group);
+    // A caller without types could pass this.
     const kind: RaftOperationKind = JSON.parse('"no such kind"');
+
     const request = leader.server.proposeOperation({ ...put("k"), kind });
 
     await assertRefused(request, "bad_call", /Unknown operation kind "no such kind"; valid kinds/);
@@ -157,145 +186,157 @@ Deno.test("an operation of an unknown kind is rejected, and the node keeps runni
   });
 });
 
-Deno.test("invalid membership changes are rejected, and change nothing", async () => {
-  await withGroup(settings(), async (group) => {
-    const leader = await groupLeader(group);
-    // A leader accepts membership changes only after a commit in its term.
-    await putAll(leader, ["the term is open"]);
-    const { server } = leader;
+const INVALID_CHANGES: readonly [name: string, call: (leader: RaftServer) => Promise<void>, message: RegExp][] = [
+  ["adding an ID that is taken", (leader) => leader.addMember(member(1)), /ID already exists; remove it first/],
+  ["adding ID 0", (leader) => leader.addMember(member(0)), INVALID_MEMBER_ID],
+  ["adding a fractional ID", (leader) => leader.addMember(member(1.5)), INVALID_MEMBER_ID],
+  ["adding incarnation 0", (leader) => leader.addMember(member(4, { incarnation: 0 })), INVALID_INCARNATION],
+  ["removing an unknown member", (leader) => leader.removeMember(UNKNOWN_ID), UNKNOWN_MEMBER],
+  ["promoting an unknown member", (leader) => leader.promoteMember(UNKNOWN_ID), UNKNOWN_MEMBER],
+  ["promoting a voter", (leader) => leader.promoteMember(1), /already a voter/],
+  ["moving an unknown member", (leader) => leader.moveMember(UNKNOWN_ID, "x"), UNKNOWN_MEMBER],
+  [
+    "a change that expects another configuration",
+    (leader) => leader.removeMember(2, { expectedIndex: 999 }),
+    /a concurrent change was applied first/,
+  ],
+  ["a transfer to an unknown member", (leader) => leader.transferLeadership(UNKNOWN_ID), /specify a reachable voter/],
+];
+
+Deno.test("a leader refuses an invalid change without writing to its log", async (t) => {
+  await withGroup(threeNodes(), async (group) => {
+    const { server } = await establishedLeader(group);
     const before = server.status();
 
-    const table: readonly (readonly [() => Promise<void>, RegExp])[] = [
-      [() => server.addMember(member(1)), /ID already exists; remove it first/],
-      [() => server.addMember(member(0)), INVALID_MEMBER_ID],
-      [() => server.addMember(member(1.5)), INVALID_MEMBER_ID],
-      [() => server.addMember(member(4, 0)), INVALID_INCARNATION],
-      [() => server.removeMember(9), UNKNOWN_MEMBER],
-      [() => server.promoteMember(9), UNKNOWN_MEMBER],
-      [() => server.promoteMember(1), /already a voter/],
-      [() => server.moveMember(9, "x"), UNKNOWN_MEMBER],
-      [() => server.removeMember(2, { expectedIndex: 999 }), /a concurrent change was applied first/],
-      [() => server.transferLeadership(9), /specify a reachable voter/],
-    ];
-    for (const [call, message] of table) {
-      await assertRefused(call(), "membership", message);
-    }
+    for (const [name, call, message] of INVALID_CHANGES) {
+      await t.step(name, async () => {
+        await assertRefused(call(server), "membership", message);
 
-    assertEquals(server.status().configuration, before.configuration);
-    assertEquals(server.status().lastIndex, before.lastIndex);
+        assertEquals(server.status().configuration, before.configuration);
+        assertEquals(server.status().lastIndex, before.lastIndex);
+      });
+    }
   });
 });
 
-Deno.test("the second of two concurrent membership changes is rejected", async () => {
-  await withGroup(settings(), async (group) => {
-    const leader = await groupLeader(group);
-    await putAll(leader, ["the term is open"]);
+Deno.test("the second of two concurrent membership changes is refused", async () => {
+  await withGroup(threeNodes(), async (group) => {
+    const { server } = await establishedLeader(group);
 
-    const first = leader.server.addMember({ ...member(4), role: "learner" });
-    const second = leader.server.addMember({ ...member(5), role: "learner" });
+    const first = server.addMember(learner(4));
+    const second = server.addMember(learner(5));
 
     await assertRefused(second, "membership", /another change is in progress/);
     await first;
-    const ids = leader.server.status().members.map(({ id }) => id);
-    assertEquals(ids, [1, 2, 3, 4]);
+    assertEquals(server.status().members.map(({ id }) => id), [1, 2, 3, 4]);
+  });
+});
+
+Deno.test("a change requested at the moment of an election is delayed instead of refused", async () => {
+  await withGroup(threeNodes(), async (group) => {
+    const former = await establishedLeader(group);
+    const next = await followerOf(group);
+    const moved = Promise.withResolvers<void>();
+    // The listener runs before the new leader has committed in its term.
+    const unsubscribe = next.server.onChange(() => {
+      if (next.server.status().role !== "leader") return;
+      unsubscribe();
+      moved.resolve(next.server.moveMember(former.id, "elsewhere"));
+    });
+
+    await Promise.all([former.server.transferLeadership(next.id), moved.promise]);
+
+    assertEquals(next.server.status().members.find(({ id }) => id === former.id)?.address, "elsewhere");
   });
 });
 
 Deno.test("removeMember() refuses a removal that would lose the quorum", async () => {
-  await withGroup(settings(), async (group) => {
-    const leader = await groupLeader(group);
-    await putAll(leader, ["the term is open"]);
-    const [first, second] = [...group.nodes.values()].filter((node) => node !== leader);
-    await second?.server.stop();
+  await withGroup(threeNodes(), async (group) => {
+    const leader = await establishedLeader(group);
+    const running = await followerOf(group);
+    const third = present([...group.nodes.values()].find((node) => node !== leader && node !== running), "a node");
+    await third.server.stop();
     await untilGroup(group, "the leader sees it", () => leader.server.status().members.some(({ gone }) => gone));
 
-    const request = leader.server.removeMember(first?.id ?? 0);
+    const request = leader.server.removeMember(running.id);
+
     await assertRefused(request, "membership", /bring an unreachable voter online first/);
   });
 });
 
-Deno.test("addMember() accepts members up to MAX_MEMBERS", async () => {
-  await withGroup(settings(1), async (group) => {
-    const { server } = await groupLeader(group);
+Deno.test("addMember() refuses more than MAX_MEMBERS members", async () => {
+  await withGroup(oneNode(), async (group) => {
+    const { server } = await establishedLeader(group);
+    for (let id = 2; id <= MAX_MEMBERS; id++) await server.addMember(learner(id));
 
-    await server.proposeOperation(put("the term is open"));
-    const learner = (id: NodeId): NewMember => ({ ...member(id), role: "learner" });
-    for (let id = 2; id <= MAX_MEMBERS; id++) {
-      await server.addMember(learner(id));
-    }
     const request = server.addMember(learner(MAX_MEMBERS + 1));
 
     await assertRefused(request, "membership", /31 members is reached; remove one first/);
   });
 });
 
-Deno.test("stop() fails all pending and later calls", async () => {
-  await withGroup(settings(), async (group) => {
-    const leader = await groupLeader(group);
-    await putAll(leader, ["the term is open"]);
-    group.network.isolate(leader.id, true);
-    const { server } = leader;
+Deno.test("stop() fails all pending calls", async () => {
+  await withGroup(threeNodes(), async (group) => {
+    const { server } = await isolatedLeader(group);
     const timeoutMs = 60_000;
-    const waiting = [
+    const anyTarget = 0;
+    const pending = [
       server.proposeOperation(put("k"), { timeoutMs }),
       server.read(() => null, { timeoutMs }),
       server.addMember(member(4), { timeoutMs }),
-      server.transferLeadership(0, { timeoutMs }),
+      server.transferLeadership(anyTarget, { timeoutMs }),
     ].map(raftError);
 
     await server.stop({ transferLeadership: false });
 
-    for (const error of await Promise.all(waiting)) {
+    for (const error of await Promise.all(pending)) {
       assertEquals(error.code, "stopped");
       assertMatch(error.message, /create a new server on its store/);
     }
-    for (
-      const call of [
-        server.proposeOperation(put("k")),
-        server.read(() => null),
-        server.read(() => null, { consistency: "stale" }),
-        server.removeMember(1),
-        server.transferLeadership(),
-      ]
-    ) {
-      await assertRefused(call, "stopped", /use another member/);
-    }
-    assertEquals(server.status().id, 1);
+  });
+});
+
+Deno.test("a stopped server refuses every call except status() and stop()", async () => {
+  await withGroup(threeNodes(), async (group) => {
+    const { server, id } = await isolatedLeader(group);
+
+    await server.stop({ transferLeadership: false });
+
+    const hint = /use another member/;
+    await assertRefused(server.proposeOperation(put("k")), "stopped", hint);
+    await assertRefused(server.read(() => null), "stopped", hint);
+    await assertRefused(server.read(() => null, { consistency: "stale" }), "stopped", hint);
+    await assertRefused(server.removeMember(1), "stopped", hint);
+    await assertRefused(server.transferLeadership(), "stopped", hint);
+    assertEquals(server.status().id, id);
     await server.stop();
   });
 });
 
-/** A node that belongs to no group yet. */
-function loneServer(
-  id: NodeId = 1,
-  cluster: Partial<RaftServerOptions["cluster"]> = {},
-  options: Partial<RaftServerOptions> = {},
-): RaftServer {
-  return createRaftServer({
-    id,
-    cluster: { clusterId: "test", ...cluster },
-    stateMachine: createKvMachine(),
-    store: createMemoryLogStore(),
-    transport: createMemoryNetwork().transport(id),
-    ...options,
-  });
+type ServerChanges = Partial<Pick<RaftServerOptions, "id" | "stateMachine" | "store"> & RaftServerOptions["cluster"]>;
+
+/** A server that belongs to no cluster yet. By default it is node 1 of "test". */
+function loneServer(changes: ServerChanges = {}): RaftServer {
+  const { id = 1, stateMachine = createKvMachine(), store = createMemoryLogStore(), ...cluster } = changes;
+  const transport = createMemoryNetwork().transport(id);
+  return createRaftServer({ id, cluster: { clusterId: "test", ...cluster }, stateMachine, store, transport });
 }
 
 Deno.test("createRaftServer() rejects invalid options", async (t) => {
-  const table: readonly (readonly [string, () => unknown])[] = [
-    ["ID too low", () => loneServer(0)],
-    ["ID too high", () => loneServer(1001)],
-    ["empty cluster ID", () => loneServer(1, { clusterId: "" })],
-    ["no heartbeat interval", () => loneServer(1, { heartbeatIntervalMs: 0 })],
-    ["short election timeout", () => loneServer(1, { electionTimeoutMs: 299 })],
-    ["entry size too low", () => loneServer(1, { maxEntrySizeBytes: 0 })],
-    ["entry size too high", () => loneServer(1, { maxEntrySizeBytes: 2 ** 40 })],
-    ["negative snapshot distance", () => loneServer(1, { snapshotDistance: -1 })],
-  ];
+  const cases: Record<string, ServerChanges> = {
+    "ID too low": { id: 0 },
+    "ID too high": { id: 1001 },
+    "empty cluster ID": { clusterId: "" },
+    "no heartbeat interval": { heartbeatIntervalMs: 0 },
+    "short election timeout": { electionTimeoutMs: 299 },
+    "entry size too low": { maxEntrySizeBytes: 0 },
+    "entry size too high": { maxEntrySizeBytes: 2 ** 40 },
+    "negative snapshot distance": { snapshotDistance: -1 },
+  };
   const messages: Record<string, string> = {};
 
-  for (const [name, call] of table) {
-    const error = assertThrows(call, RaftError);
+  for (const [name, options] of Object.entries(cases)) {
+    const error = assertThrows(() => loneServer(options), RaftError);
     assertEquals(error.code, "bad_call");
     messages[name] = error.message;
   }
@@ -303,77 +344,78 @@ Deno.test("createRaftServer() rejects invalid options", async (t) => {
   await assertWording(t, messages);
 });
 
-Deno.test("bootstrap() rejects invalid initial members", async () => {
-  const learner = { ...member(1), role: "learner" } as const;
-  const table: readonly (readonly [readonly NewMember[], RegExp])[] = [
-    [[], NOT_INITIAL_MEMBER],
-    [[member(2)], NOT_INITIAL_MEMBER],
-    [[member(1), member(1)], /Duplicate member ID 1/],
-    [[member(1, 0)], INVALID_INCARNATION],
-    [[learner], /must be a voter/],
-  ];
-  for (const [members, message] of table) {
+const INVALID_INITIAL_MEMBERS: readonly [name: string, members: NewMember[], message: RegExp][] = [
+  ["no members", [], NOT_INITIAL_MEMBER],
+  ["members that lack this node", [member(2)], NOT_INITIAL_MEMBER],
+  ["a duplicate ID", [member(1), member(1)], /Duplicate member ID 1/],
+  ["incarnation 0", [member(1, { incarnation: 0 })], INVALID_INCARNATION],
+  ["members without a voter", [learner(1)], /must be a voter/],
+];
+
+for (const [name, members, message] of INVALID_INITIAL_MEMBERS) {
+  Deno.test(`bootstrap() refuses ${name}`, async () => {
     const server = loneServer();
     const { isEmpty } = await server.initialize();
+    assert(isEmpty);
 
-    assertEquals(isEmpty, true);
     await assertRefused(server.bootstrap(members), "bad_call", message);
+
     await server.stop();
-  }
-});
+  });
+}
 
-Deno.test("lifecycle calls in the wrong order are rejected with a hint", async () => {
+Deno.test("a server refuses lifecycle calls in the wrong order", async (t) => {
+  // The steps take one server through initialize(), bootstrap() and start().
   const server = loneServer();
-  await assertRefused(server.proposeOperation(put("k")), "bad_call", /start/);
-  await assertRefused(server.bootstrap([member(1)]), "bad_call", /Call bootstrap/);
 
-  const { identity } = await server.initialize();
-  const initialMembers = [member(1, identity.incarnation)];
-  await server.bootstrap(initialMembers);
-  await assertRefused(server.bootstrap(initialMembers), "bad_call", /already bootstrapped/);
+  await t.step("a proposal before start()", async () => {
+    await assertRefused(server.proposeOperation(put("k")), "bad_call", /start/);
+  });
 
-  await server.start();
-  await assertRefused(server.start(), "bad_call", /already started/);
-  await assertRefused(server.initialize(), "bad_call", /already initialized/);
+  await t.step("bootstrap() before initialize()", async () => {
+    await assertRefused(server.bootstrap([member(1)]), "bad_call", /Call bootstrap/);
+  });
+
+  await t.step("a second bootstrap()", async () => {
+    const { identity } = await server.initialize();
+    const members = [member(1, { incarnation: identity.incarnation })];
+    await server.bootstrap(members);
+
+    await assertRefused(server.bootstrap(members), "bad_call", /already bootstrapped/);
+  });
+
+  await t.step("a second start()", async () => {
+    await server.start();
+
+    await assertRefused(server.start(), "bad_call", /already started/);
+  });
+
+  await t.step("initialize() after start()", async () => {
+    await assertRefused(server.initialize(), "bad_call", /already initialized/);
+  });
+
   await server.stop();
 });
 
 Deno.test("start() refuses a state machine that has already applied entries", async () => {
-  await withGroup(settings(1), async (group) => {
-    const used = await groupLeader(group);
-    await putAll(used, ["k"]);
+  await withGroup(oneNode(), async (group) => {
+    const used = await establishedLeader(group);
     await stopGroup(group);
+    const server = loneServer({ stateMachine: used.machine });
 
-    const again = loneServer(1, {}, { stateMachine: used.machine });
-    await assertRefused(again.start(), "bad_call", /start with a new/);
-    await again.stop();
+    await assertRefused(server.start(), "bad_call", /start with a new/);
+
+    await server.stop();
   });
 });
 
-Deno.test("a store in memory refuses another cluster and another node", async () => {
-  const store = createMemoryLogStore();
-  await loneServer(1, {}, { store }).initialize();
-  const others = [loneServer(1, { clusterId: "other" }, { store }), loneServer(2, {}, { store })];
-  for (const server of others) {
-    const request = server.initialize();
+for (const [owner, identity] of [["cluster", { clusterId: "other" }], ["node", { id: 2 }]] as const) {
+  Deno.test(`initialize() refuses another ${owner}'s store in memory`, async () => {
+    const store = createMemoryLogStore();
+    await loneServer({ store }).initialize();
+
+    const request = loneServer({ ...identity, store }).initialize();
+
     await assertRefused(request, "bad_call", /node 1 of "test"; give each node/);
-  }
-});
-
-Deno.test("a change requested at the moment of an election waits for the term's first commit", async () => {
-  await withGroup(settings(), async (group) => {
-    const former = await groupLeader(group);
-    await putAll(former, ["before"]);
-    const { server, id } = await followerOf(group);
-    const moved = Promise.withResolvers<void>();
-    const unsubscribe = server.onChange(() => {
-      if (server.status().role !== "leader") return;
-      unsubscribe();
-      moved.resolve(server.moveMember(former.id, "elsewhere"));
-    });
-
-    await Promise.all([former.server.transferLeadership(id), moved.promise]);
-
-    assertEquals(server.status().members.find(({ id }) => id === former.id)?.address, "elsewhere");
   });
-});
+}

@@ -1,20 +1,31 @@
+// The pending leadership transfers of node 1. `onTransfer()` passes on what the Raft core says about a request, and
+// `settle(nowMs)` completes the requests that have succeeded or timed out. A transfer without a valid target fails
+// with the code "membership", and one that does not finish with "busy".
+
 import { assertEquals } from "@std/assert";
-import { type Core, createCore, DEFAULT_CORE_OPTIONS, type Term } from "../core/mod.ts";
+import { type Core, createCore, DEFAULT_CORE_OPTIONS } from "../core/mod.ts";
 import { AdminRequests } from "./requests.ts";
 
-/** Requests a leadership transfer that records its name and its error code, or "done". */
-function requestTransfer(requests: AdminRequests, outcomes: string[], name: string): void {
-  requests.addTransfer({ deadlineMs: 1000, done: (error) => outcomes.push(`${name} ${error?.code ?? "done"}`) });
+const DEADLINE_MS = 1000;
+const BEFORE_DEADLINE_MS = 10;
+
+/** Requests a transfer. When it ends, its name and "done" or an error code are added to `outcomes`. */
+function requestTransfer(requests: AdminRequests, name: string, outcomes: string[]): void {
+  requests.addTransfer({
+    deadlineMs: DEADLINE_MS,
+    done: (error) => outcomes.push(`${name}: ${error?.code ?? "done"}`),
+  });
 }
 
-function coreInTerm(term: Term): Core {
+/** The core of node 1, in term 1. */
+function createTestCore(): Core {
   return createCore({
     id: 1,
     incarnation: 1,
     options: DEFAULT_CORE_OPTIONS,
     seed: 1,
     nowMs: 0,
-    hardState: { term, votedFor: 1, commit: 0 },
+    hardState: { term: 1, votedFor: 1, commit: 0 },
     snapshot: null,
     baseIndex: 0,
     baseTerm: 0,
@@ -22,44 +33,55 @@ function coreInTerm(term: Term): Core {
   });
 }
 
-Deno.test("AdminRequests.onTransfer() rejects the latest transfer, not one already in progress", () => {
-  const requests = new AdminRequests(coreInTerm(1));
+Deno.test("AdminRequests.onTransfer() applies a refusal to the new transfer, not to the one in progress", () => {
+  const requests = new AdminRequests(createTestCore());
   const outcomes: string[] = [];
-  requestTransfer(requests, outcomes, "first");
+  requestTransfer(requests, "in progress", outcomes);
   requests.onTransfer("started");
-  requestTransfer(requests, outcomes, "second");
+  requestTransfer(requests, "new", outcomes);
 
   requests.onTransfer("no_target");
-  assertEquals(outcomes, ["second membership"]);
 
-  requests.onTransfer("failed");
-  assertEquals(outcomes, ["second membership", "first busy"]);
+  assertEquals(outcomes, ["new: membership"]);
 });
 
-Deno.test("AdminRequests.settle() does not count a re-election as a transfer", () => {
-  const core = coreInTerm(1);
+Deno.test("AdminRequests.onTransfer() applies a failure to the transfer in progress, not to a refused one", () => {
+  const requests = new AdminRequests(createTestCore());
+  const outcomes: string[] = [];
+  requestTransfer(requests, "in progress", outcomes);
+  requests.onTransfer("started");
+  requestTransfer(requests, "refused", outcomes);
+  requests.onTransfer("no_target");
+
+  requests.onTransfer("failed");
+
+  assertEquals(outcomes, ["refused: membership", "in progress: busy"]);
+});
+
+Deno.test("AdminRequests.settle() completes transfers when another node leads, not when this one is re-elected", () => {
+  const core = createTestCore();
   const requests = new AdminRequests(core);
   const outcomes: string[] = [];
-  requestTransfer(requests, outcomes, "first");
-  requestTransfer(requests, outcomes, "second");
+  requestTransfer(requests, "first", outcomes);
+  requestTransfer(requests, "second", outcomes);
 
   core.term = 2;
-  core.leaderId = 1;
-  requests.settle(10);
+  core.leaderId = core.id;
+  requests.settle(BEFORE_DEADLINE_MS);
   assertEquals(outcomes, []);
 
   core.leaderId = 2;
-  requests.settle(10);
-  assertEquals(outcomes, ["first done", "second done"]);
+  requests.settle(BEFORE_DEADLINE_MS);
+  assertEquals(outcomes, ["first: done", "second: done"]);
 });
 
 Deno.test("AdminRequests.settle() fails every transfer at its deadline", () => {
-  const core = coreInTerm(1);
-  const requests = new AdminRequests(core);
+  const requests = new AdminRequests(createTestCore());
   const outcomes: string[] = [];
-  requestTransfer(requests, outcomes, "first");
-  requestTransfer(requests, outcomes, "second");
+  requestTransfer(requests, "first", outcomes);
+  requestTransfer(requests, "second", outcomes);
 
-  requests.settle(1000);
-  assertEquals(outcomes, ["first busy", "second busy"]);
+  requests.settle(DEADLINE_MS);
+
+  assertEquals(outcomes, ["first: busy", "second: busy"]);
 });

@@ -1,4 +1,8 @@
+// Disaster recovery after the loss of a quorum: one member's store becomes a cluster of one. That cluster is a draft in
+// memory until `keep()` is called. The state machine in these tests is a counter.
+
 import { assertEquals, assertRejects } from "@std/assert";
+import { present } from "../../base/mod.ts";
 import { bootstrapServers } from "../../docs/examples/bootstrap_servers.ts";
 import { createCounterMachine, encodeCounterOperation } from "../../docs/examples/counter_machine.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
@@ -6,80 +10,90 @@ import type { RaftLogStore } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
 import { createRaftServer } from "./server.ts";
 import { startSingleMemberCluster } from "./single_member.ts";
-import type { RaftServer } from "./types.ts";
 
 const CLUSTER = { clusterId: "c", electionTimeoutMs: 200, heartbeatIntervalMs: 50 };
 const INCREMENT = { kind: "custom", data: encodeCounterOperation({ type: "increment", by: 1 }) } as const;
 
-/** Runs three members until they have counted to `count`, and returns their stores. */
-async function storesOf(count: number, snapshots: boolean): Promise<RaftLogStore[]> {
+/** Runs members 1 to 3 until they have counted to 3, and returns member 1's store. */
+async function storeAtThree({ hasSnapshot }: { hasSnapshot: boolean }): Promise<RaftLogStore> {
   const network = createMemoryNetwork();
-  const stores = [1, 2, 3].map(() => createMemoryLogStore());
-  const servers = new Map(stores.map((store, index): [number, RaftServer] => [
-    index + 1,
-    createRaftServer({
-      id: index + 1,
-      cluster: CLUSTER,
-      stateMachine: createCounterMachine(),
-      store,
-      transport: network.transport(index + 1),
-    }),
-  ]));
-  await bootstrapServers(servers);
-  for (let i = 0; i < count; i++) {
-    await servers.get(1)?.proposeOperation(INCREMENT);
-    // What follows a snapshot is in the log only.
-    if (snapshots && i === 0) servers.get(1)?.takeSnapshot();
-  }
-  for (const server of servers.values()) await server.stop();
-  return stores;
+  const members = [1, 2, 3].map((id) => {
+    const store = createMemoryLogStore();
+    const stateMachine = createCounterMachine();
+    const server = createRaftServer({ id, cluster: CLUSTER, stateMachine, store, transport: network.transport(id) });
+    return { id, store, server };
+  });
+  await bootstrapServers(new Map(members.map(({ id, server }) => [id, server])));
+
+  const first = present(members[0], "member 1");
+  await first.server.proposeOperation(INCREMENT);
+  // The other two increments are in the log only.
+  if (hasSnapshot) first.server.takeSnapshot();
+  await first.server.proposeOperation(INCREMENT);
+  await first.server.proposeOperation(INCREMENT);
+
+  for (const { server } of members) await server.stop();
+  return first.store;
 }
 
-for (const snapshots of [false, true]) {
-  const what = snapshots ? "a snapshot and a log" : "a log";
-  Deno.test(`startSingleMemberCluster() recovers one of three members from ${what}, and persists only on keep()`, async () => {
-    const [store] = await storesOf(3, snapshots);
-    if (!store) throw new Error("There are three stores");
-    const recoverAndIncrement = async (keep: boolean): Promise<number> => {
-      const stateMachine = createCounterMachine();
-      const group = await startSingleMemberCluster({ id: 1, cluster: CLUSTER, stateMachine, store });
+/** What a cluster has in its configuration and its state machine. */
+interface Seen {
+  readonly memberIds: number[];
+  readonly count: number;
+}
 
-      assertEquals(group.former.members.map(({ id }) => id), [1, 2, 3]);
-      await group.raft.proposeOperation(INCREMENT);
-      const value = await group.raft.read(() => stateMachine.value());
-      if (keep) await group.keep();
-      await group.close();
-      return Number(value);
-    };
-    // The first increment is discarded, so the second starts from 3 again.
-    assertEquals(await recoverAndIncrement(false), 4);
-    assertEquals(await recoverAndIncrement(true), 4);
+/** Recovers a store as a draft, and increments the counter there. Returns the former members and the new count. */
+async function incrementInDraft(store: RaftLogStore, { keep }: { keep: boolean }): Promise<Seen> {
+  const stateMachine = createCounterMachine();
+  const draft = await startSingleMemberCluster({ id: 1, cluster: CLUSTER, stateMachine, store });
+  await draft.raft.proposeOperation(INCREMENT);
+  const count = Number(await draft.raft.read(() => stateMachine.value()));
+  if (keep) await draft.keep();
+  await draft.close();
+  return { memberIds: draft.former.members.map(({ id }) => id), count };
+}
 
-    const stateMachine = createCounterMachine();
-    const server = createRaftServer({
-      id: 1,
-      cluster: CLUSTER,
-      stateMachine,
-      store,
-      transport: createMemoryNetwork().transport(1),
-    });
-    await server.start();
-    assertEquals(Number(await server.read(() => stateMachine.value())), 4);
-    assertEquals(server.status().members.map(({ id }) => id), [1]);
-    await server.stop();
+/** Starts an ordinary server on a store, without any peer, and reads from it. */
+async function readAlone(store: RaftLogStore): Promise<Seen> {
+  const stateMachine = createCounterMachine();
+  const transport = createMemoryNetwork().transport(1);
+  const server = createRaftServer({ id: 1, cluster: CLUSTER, stateMachine, store, transport });
+  await server.start();
+  const count = Number(await server.read(() => stateMachine.value()));
+  const memberIds = server.status().members.map(({ id }) => id);
+  await server.stop();
+  return { memberIds, count };
+}
+
+for (const [source, hasSnapshot] of [["a log", false], ["a snapshot and a log", true]] as const) {
+  Deno.test(`startSingleMemberCluster() recovers one of three members from ${source}`, async () => {
+    const store = await storeAtThree({ hasSnapshot });
+
+    const draft = await incrementInDraft(store, { keep: false });
+
+    assertEquals(draft, { memberIds: [1, 2, 3], count: 4 });
+  });
+
+  Deno.test(`a draft from ${source} leaves the store unchanged without keep()`, async () => {
+    const store = await storeAtThree({ hasSnapshot });
+    await incrementInDraft(store, { keep: false });
+
+    const secondDraft = await incrementInDraft(store, { keep: false });
+
+    assertEquals(secondDraft, { memberIds: [1, 2, 3], count: 4 });
+  });
+
+  Deno.test(`keep() turns a draft from ${source} into a permanent cluster of one`, async () => {
+    const store = await storeAtThree({ hasSnapshot });
+
+    await incrementInDraft(store, { keep: true });
+
+    assertEquals(await readAlone(store), { memberIds: [1], count: 4 });
   });
 }
 
 Deno.test("startSingleMemberCluster() rejects an empty store", async () => {
-  await assertRejects(
-    () =>
-      startSingleMemberCluster({
-        id: 1,
-        cluster: CLUSTER,
-        stateMachine: createCounterMachine(),
-        store: createMemoryLogStore(),
-      }),
-    Error,
-    "not a member of a Raft group",
-  );
+  const options = { id: 1, cluster: CLUSTER, stateMachine: createCounterMachine(), store: createMemoryLogStore() };
+
+  await assertRejects(() => startSingleMemberCluster(options), Error, "not a member of a Raft group");
 });

@@ -1,9 +1,13 @@
+// Three Raft servers, one of which has a disk that is slow to sync. `putAll()` commits keys through a node, and
+// `untilGroup()` waits for a condition.
+
 import { assertEquals } from "@std/assert";
+import { setTimeout as sleep } from "node:timers/promises";
 import { MemoryFileSystem } from "../../tests/kits/raft/file/memory_file_system.ts";
 import {
   followerOf,
   groupLeader,
-  groupNode,
+  keysOf,
   putAll,
   type TestGroup,
   untilGroup,
@@ -13,35 +17,24 @@ import type { NodeId } from "../core/mod.ts";
 import { createFileLogStore } from "../log/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 
-/** Disks that a test can slow down or hang, one each member. */
-interface Disks {
-  readonly storeOf: (id: NodeId) => RaftLogStore;
-  /** Makes each sync of a member wait for what `wait` returns; null ends that. */
-  setWait(id: NodeId, wait: (() => Promise<void>) | null): void;
-}
+const NO_LEADER = 0;
 
-function createDisks(): Disks {
-  const waits = new Map<NodeId, () => Promise<void>>();
-  return {
-    storeOf: (id) => {
-      const fileSystem = new MemoryFileSystem({
-        before: ({ kind }) => kind === "sync" ? waits.get(id)?.() : undefined,
-      });
-      return createFileLogStore("memory", { fileSystem, segmentBytes: 64 * 1024 });
-    },
-    setWait(id, wait): void {
-      if (wait) waits.set(id, wait);
-      else waits.delete(id);
-    },
+/** What each sync of a member waits for. A member that is not listed syncs at once. */
+type SyncDelays = Map<NodeId, () => Promise<void>>;
+
+/** Runs a test with three members whose syncs it can delay. */
+function withSlowDisks(run: (group: TestGroup, syncDelays: SyncDelays) => Promise<void>): Promise<void> {
+  const syncDelays: SyncDelays = new Map();
+  const storeOf = (id: NodeId): RaftLogStore => {
+    const fileSystem = new MemoryFileSystem({
+      before: ({ kind }) => kind === "sync" ? syncDelays.get(id)?.() : undefined,
+    });
+    return createFileLogStore("memory", { fileSystem, segmentBytes: 64 * 1024 });
   };
+  return withGroup({ size: 3, storeOf }, (group) => run(group, syncDelays));
 }
 
-const KEYS = Array.from({ length: 40 }, (_, n) => `key ${n}`);
-
-function pause(ms: number): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, ms));
-}
-
+/** Asserts that all state machines are equal, once each has caught up. */
 async function assertSameState(group: TestGroup): Promise<void> {
   const digests = new Set<number>();
   for (const { server, machine } of group.nodes.values()) {
@@ -50,47 +43,63 @@ async function assertSameState(group: TestGroup): Promise<void> {
   assertEquals(digests.size, 1);
 }
 
-Deno.test("a follower with a slow disk does not block commits, and catches up", async () => {
-  const disks = createDisks();
-  await withGroup({ size: 3, storeOf: disks.storeOf }, async (group) => {
+Deno.test("a follower with a slow disk keeps up with the cluster's writes", async () => {
+  await withSlowDisks(async (group, syncDelays) => {
     const leader = await groupLeader(group);
     const slow = await followerOf(group);
+    syncDelays.set(slow.id, () => sleep(30));
 
-    disks.setWait(slow.id, () => pause(30));
-    const applied = await putAll(leader, KEYS);
+    const applied = await putAll(leader, keysOf("k", 40));
 
-    assertEquals(applied.length, KEYS.length);
+    assertEquals(applied.length, 40);
     await assertSameState(group);
   });
 });
 
-Deno.test("a leader whose disk hangs is replaced, and follows when the disk is back", async () => {
-  const disks = createDisks();
-  await withGroup({ size: 3, storeOf: disks.storeOf }, async (group) => {
-    const oldLeader = await groupLeader(group);
+Deno.test("a follower whose disk hangs does not block commits", async () => {
+  await withSlowDisks(async (group, syncDelays) => {
+    const leader = await groupLeader(group);
+    const follower = await followerOf(group);
+    const diskIsBack = Promise.withResolvers<void>();
+    syncDelays.set(follower.id, () => diskIsBack.promise);
 
+    const applied = await putAll(leader, keysOf("k", 40)).finally(diskIsBack.resolve);
+
+    assertEquals(applied.length, 40);
+  });
+});
+
+Deno.test("a leader whose disk hangs", async (t) => {
+  // The steps share a cluster, and run in order. The disk hangs until the last one.
+  await withSlowDisks(async (group, syncDelays) => {
+    const oldLeader = await groupLeader(group);
+    const follower = await followerOf(group);
     await putAll(oldLeader, ["before"]);
-    const hung = Promise.withResolvers<void>();
-    disks.setWait(oldLeader.id, () => hung.promise);
-    try {
-      const [first] = [...group.nodes.keys()].filter((id) => id !== oldLeader.id);
-      const follower = groupNode(group, first ?? 0);
-      // The followers are a majority, so writes go on even before it steps down.
-      await putAll(follower, KEYS.slice(0, 20));
-      await untilGroup(group, "another leader", () => {
-        const { leaderId } = follower.server.status();
-        return leaderId !== 0 && leaderId !== oldLeader.id;
-      });
-      await putAll(follower, KEYS.slice(20));
-    } finally {
-      hung.resolve();
-      disks.setWait(oldLeader.id, null);
-    }
-    await untilGroup(group, "the old leader follows", () => {
-      const { role, leaderId } = oldLeader.server.status();
-      return role === "follower" && leaderId !== 0;
+    const diskIsBack = Promise.withResolvers<void>();
+    syncDelays.set(oldLeader.id, () => diskIsBack.promise);
+
+    await t.step("does not block writes, as the followers are a quorum", async () => {
+      await putAll(follower, keysOf("meanwhile", 20));
     });
 
-    await assertSameState(group);
+    await t.step("is replaced by a leader that accepts writes", async () => {
+      await untilGroup(group, "another leader", () => {
+        const { leaderId } = follower.server.status();
+        return leaderId !== NO_LEADER && leaderId !== oldLeader.id;
+      });
+
+      await putAll(follower, keysOf("after", 20));
+    });
+
+    await t.step("catches up as a follower when the disk is back", async () => {
+      diskIsBack.resolve();
+      syncDelays.clear();
+
+      await untilGroup(group, "the old leader follows", () => {
+        const { role, leaderId } = oldLeader.server.status();
+        return role === "follower" && leaderId !== NO_LEADER;
+      });
+      await assertSameState(group);
+    });
   });
 });

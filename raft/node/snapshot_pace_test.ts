@@ -1,32 +1,36 @@
+// A large snapshot must not keep the event loop from sending heartbeats, even if the store never has to wait.
+
 import { assertEquals, assertGreater } from "@std/assert";
-import { groupLeader, putAll, untilGroup, withGroup } from "../../tests/kits/raft/server/group_kit.ts";
+import { groupLeader, keysOf, putAll, untilGroup, withGroup } from "../../tests/kits/raft/server/group_kit.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 
-/** Counts a snapshot's chunks. `crowded` counts those written in the same event loop turn as another. */
-interface Pace {
-  pieces: number;
-  crowded: number;
-  taken: boolean;
-}
-
 /** More microtasks than the handling of one chunk takes. */
-const HOPS = 1000;
+const MICROTASKS_PER_TURN = 1000;
 
-/** Resolves late in this turn of the event loop, before anything else gets one. */
+/** Resolves late in this turn of the event loop, before any timer or I/O callback runs. */
 async function endOfTurn(): Promise<void> {
-  for (let hop = 0; hop < HOPS; hop++) await null;
+  for (let count = 0; count < MICROTASKS_PER_TURN; count++) await null;
 }
 
-/** A store that takes a piece at once, as one does that writes into the kernel's cache. */
-function watchedStore(pace: Pace): RaftLogStore {
+/** Counts the chunks that are written in each turn of the event loop that writes any. */
+class ChunkCounter {
+  readonly chunksPerTurn: number[] = [];
+  #chunksInThisTurn = 0;
+
+  count(): void {
+    this.#chunksInThisTurn += 1;
+    if (this.#chunksInThisTurn > 1) return;
+    endOfTurn().then(() => {
+      this.chunksPerTurn.push(this.#chunksInThisTurn);
+      this.#chunksInThisTurn = 0;
+    });
+  }
+}
+
+/** A store that accepts a snapshot's chunks at once, like one that writes into the kernel's cache. */
+function countingStore(counter: ChunkCounter): RaftLogStore {
   const store = createMemoryLogStore();
-  const recordWrite = (): void => {
-    pace.pieces += 1;
-    if (pace.taken) pace.crowded += 1;
-    pace.taken = true;
-    endOfTurn().then(() => pace.taken = false);
-  };
   return {
     ...store,
     beginSnapshot: async (meta) => {
@@ -34,7 +38,7 @@ function watchedStore(pace: Pace): RaftLogStore {
       return {
         ...writer,
         write: (data) => {
-          recordWrite();
+          counter.count();
           return writer.write(data);
         },
       };
@@ -42,19 +46,19 @@ function watchedStore(pace: Pace): RaftLogStore {
   };
 }
 
-Deno.test("taking a snapshot yields to the event loop between its pieces", async () => {
-  const pace: Pace = { pieces: 0, crowded: 0, taken: false };
-  const storeOf = (): RaftLogStore => watchedStore(pace);
-  await withGroup({ size: 1, storeOf }, async (group) => {
+Deno.test("taking a snapshot yields to the event loop between its chunks", async () => {
+  const counter = new ChunkCounter();
+  await withGroup({ size: 1, storeOf: () => countingStore(counter) }, async (group) => {
     const node = await groupLeader(group);
-    const value = "v".repeat(1000);
-
-    await putAll(node, Array.from({ length: 300 }, (_, n) => `${n}${value}`));
+    // 300 kB of keys make several chunks.
+    await putAll(node, keysOf("k".repeat(1000), 300));
     const { snapshotIndex } = node.server.status();
+
     node.server.takeSnapshot();
     await untilGroup(group, "a snapshot", () => node.server.status().snapshotIndex > snapshotIndex);
+    await endOfTurn();
 
-    assertGreater(pace.pieces, 2);
-    assertEquals(pace.crowded, 0);
+    assertGreater(counter.chunksPerTurn.length, 2);
+    assertEquals(Math.max(...counter.chunksPerTurn), 1);
   });
 });

@@ -1,86 +1,63 @@
+// When a Raft node takes its next snapshot. The "distance" is the number of entries applied since the last one.
+
 import { assertEquals } from "@std/assert";
-import { createLog, type SnapshotMeta } from "../core/mod.ts";
+import { createLog } from "../core/mod.ts";
 import { isSnapshotDue } from "./snapshots.ts";
 
-// A snapshot is due after 10 entries if the log has 4,096 bytes, and after 50 entries or 16 MB in any case, unless the
-// state is larger than the log. In every case the latest snapshot is at index 100.
 const POLICY = { distanceEntries: 10, minLogBytes: 4096, readBytes: 1024 };
-const OVERHEAD_BYTES = 32;
+const SMALL_LOG_BYTES = 100;
+const MIB = 1024 * 1024;
+const SNAPSHOT_INDEX = 100;
+/** What an entry adds to the log's size, apart from its data. */
+const ENTRY_OVERHEAD_BYTES = 32;
 
-function snapshotOf(index: number, sizeBytes: number): SnapshotMeta {
-  const configuration = { members: [] };
-  return { index, term: 1, configuration, configurationIndex: 0, sizeBytes };
-}
-
-interface Case {
-  readonly name: string;
-  readonly applied: number;
-  readonly logBytes: number;
+interface Situation {
+  readonly distance: number;
+  readonly logBytes?: number;
+  /** The size of the entries applied since the last snapshot. */
   readonly appliedBytes?: number;
-  readonly stateBytes?: number;
+  /** The size of the last snapshot. */
+  readonly snapshotBytes?: number;
+  /** The index of a snapshot that could not be read for another member. */
   readonly unreadableIndex?: number;
-  readonly due: boolean;
 }
 
-const CASES: readonly Case[] = [
-  { name: "a long log and the distance", applied: 110, logBytes: 4096, due: true },
-  { name: "an entry less than the distance", applied: 109, logBytes: 4096, due: false },
-  { name: "a short log at the distance", applied: 110, logBytes: 4095, due: false },
-  { name: "a short log of many entries", applied: 150, logBytes: 100, due: true },
-  { name: "one entry less than many", applied: 149, logBytes: 100, due: false },
-  { name: "a few large entries", applied: 101, logBytes: 100, appliedBytes: 16 << 20, due: true },
-  {
-    name: "a few entries that are a byte smaller",
-    applied: 101,
-    logBytes: 100,
-    appliedBytes: (16 << 20) - 1,
-    due: false,
-  },
-  {
-    name: "a few large entries and a larger state",
-    applied: 101,
-    logBytes: 100,
-    appliedBytes: 16 << 20,
-    stateBytes: 17 << 20,
-    due: false,
-  },
-  {
-    name: "a state that is larger than the log",
-    applied: 150,
-    logBytes: 8000,
-    stateBytes: 8001,
-    due: false,
-  },
-  {
-    name: "a new entry after an unreadable snapshot",
-    applied: 101,
-    logBytes: 100,
-    unreadableIndex: 100,
-    due: true,
-  },
-  {
-    name: "no new entry after an unreadable snapshot",
-    applied: 100,
-    logBytes: 100,
-    unreadableIndex: 100,
-    due: false,
-  },
-  {
-    name: "a new entry after an unreadable snapshot was replaced",
-    applied: 101,
-    logBytes: 100,
-    unreadableIndex: 90,
-    due: false,
-  },
-];
-
-for (const { name, applied, logBytes, due, ...rest } of CASES) {
-  const { appliedBytes = 0, stateBytes = 1, unreadableIndex = 0 } = rest;
-  Deno.test(`isSnapshotDue() returns ${due} for ${name}`, () => {
-    const data = new Uint8Array(logBytes - OVERHEAD_BYTES);
-    const log = createLog(100, 1, [{ index: 101, term: 1, kind: "command", data }]);
-    const core = { snapshot: snapshotOf(100, stateBytes), log };
-
-    assertEquals(isSnapshotDue(POLICY, core, { applied, appliedBytes }, unreadableIndex), due);
-  });
+function isDue(situation: Situation): boolean {
+  const { distance, logBytes = SMALL_LOG_BYTES, appliedBytes = 0, snapshotBytes = 1, unreadableIndex = 0 } = situation;
+  const data = new Uint8Array(logBytes - ENTRY_OVERHEAD_BYTES);
+  const log = createLog(SNAPSHOT_INDEX, 1, [{ index: SNAPSHOT_INDEX + 1, term: 1, kind: "command", data }]);
+  const configuration = { members: [] };
+  const snapshot = { index: SNAPSHOT_INDEX, term: 1, configuration, configurationIndex: 0, sizeBytes: snapshotBytes };
+  const applier = { applied: SNAPSHOT_INDEX + distance, appliedBytes };
+  return isSnapshotDue(POLICY, { snapshot, log }, applier, unreadableIndex);
 }
+
+Deno.test("a snapshot is due after distanceEntries entries", () => {
+  assertEquals(isDue({ distance: 9, logBytes: POLICY.minLogBytes }), false);
+  assertEquals(isDue({ distance: 10, logBytes: POLICY.minLogBytes }), true);
+});
+
+Deno.test("a snapshot is due only after five times as many entries if the log is below minLogBytes", () => {
+  assertEquals(isDue({ distance: 10, logBytes: POLICY.minLogBytes - 1 }), false);
+  assertEquals(isDue({ distance: 49, logBytes: SMALL_LOG_BYTES }), false);
+  assertEquals(isDue({ distance: 50, logBytes: SMALL_LOG_BYTES }), true);
+});
+
+Deno.test("a snapshot is due after 16 MiB of entries, however few they are", () => {
+  assertEquals(isDue({ distance: 1, appliedBytes: 16 * MIB - 1 }), false);
+  assertEquals(isDue({ distance: 1, appliedBytes: 16 * MIB }), true);
+});
+
+Deno.test("a snapshot is not due while it would be larger than the entries that it replaces", () => {
+  assertEquals(isDue({ distance: 1, appliedBytes: 16 * MIB, snapshotBytes: 17 * MIB }), false);
+  assertEquals(isDue({ distance: 50, logBytes: 8000, snapshotBytes: 8001 }), false);
+});
+
+Deno.test("a snapshot is due after one entry if the last one is unreadable", () => {
+  assertEquals(isDue({ distance: 0, unreadableIndex: SNAPSHOT_INDEX }), false);
+  assertEquals(isDue({ distance: 1, unreadableIndex: SNAPSHOT_INDEX }), true);
+});
+
+Deno.test("a snapshot is not due because of an unreadable one that was already replaced", () => {
+  assertEquals(isDue({ distance: 1, unreadableIndex: SNAPSHOT_INDEX - 10 }), false);
+});
