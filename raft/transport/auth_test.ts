@@ -1,25 +1,31 @@
-// Challenge-response authentication with the cluster's shared secret. A challenge is valid for five seconds, and once.
+// Challenge-response authentication with the cluster's shared secret. The caller signs its request together with a
+// challenge from the server, which is valid once and for a short time. A signature is called a tag, and the verdict
+// "member" means that the request is accepted.
 
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import type { Clock } from "../../base/mod.ts";
 import { Authenticator, type SignedRequest } from "./auth.ts";
 
-const MAX_USED = 3;
+const CHALLENGE_MS = 5000;
+const MAX_USED_CHALLENGES = 3;
 const EMPTY_TAG = { mac: "", signature: "" };
+const RESPONDER = { nodeId: 2, incarnation: 9, bootId: "s", content: null };
 
-function fixture(secret = "the secret"): { auth: Authenticator; advance: (ms: number) => void } {
+/** Creates the authenticator of one process, with a clock that only `advance()` moves. */
+function createAuthenticator(secret = "the secret"): { auth: Authenticator; advance: (ms: number) => void } {
   let nowMs = 0;
   const clock: Clock = { nowMs: () => nowMs, after: () => ({ cancel: () => {} }) };
   const auth = new Authenticator({
     secret: () => new TextEncoder().encode(secret),
     keys: null,
     clock,
-    challengeMs: 5000,
-    maxUsedChallenges: MAX_USED,
+    challengeMs: CHALLENGE_MS,
+    maxUsedChallenges: MAX_USED_CHALLENGES,
   });
   return { auth, advance: (ms) => nowMs += ms };
 }
 
+/** A request with a new challenge from `auth`. */
 function requestFor(auth: Authenticator): SignedRequest {
   return {
     method: "GET",
@@ -37,99 +43,130 @@ function requestFor(auth: Authenticator): SignedRequest {
   };
 }
 
-Deno.test("verifyRequest() accepts a signed request once, and rejects its replay", () => {
-  const { auth } = fixture();
-  const signedRequest = requestFor(auth);
-  const tag = auth.signRequest(signedRequest);
+/** Signs a request with the right secret, and returns the verdict on it. */
+function signAndVerify(auth: Authenticator, request: SignedRequest): string {
+  return auth.verifyRequest(request, auth.signRequest(request));
+}
 
-  assertEquals(auth.verifyRequest(signedRequest, tag), "member");
-  assertEquals(auth.verifyRequest(signedRequest, tag), "stale_challenge");
+Deno.test("verifyRequest() accepts a signed request only once", () => {
+  const { auth } = createAuthenticator();
+  const request = requestFor(auth);
+  const tag = auth.signRequest(request);
+
+  assertEquals(auth.verifyRequest(request, tag), "member");
+  assertEquals(auth.verifyRequest(request, tag), "stale_challenge");
 });
 
 Deno.test("verifyRequest() rejects an expired challenge", () => {
-  const { auth, advance } = fixture();
-  const signedRequest = requestFor(auth);
+  const { auth, advance } = createAuthenticator();
+  const request = requestFor(auth);
 
-  advance(5001);
+  advance(CHALLENGE_MS + 1);
 
-  assertEquals(auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)), "stale_challenge");
+  assertEquals(signAndVerify(auth, request), "stale_challenge");
 });
 
-Deno.test("verifyRequest() refuses a used challenge for as long as it would be fresh", () => {
-  const { auth, advance } = fixture();
-  const signedRequest = requestFor(auth);
-  assertEquals(auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)), "member");
+Deno.test("verifyRequest() still rejects a used challenge just before it expires", () => {
+  const { auth, advance } = createAuthenticator();
+  const request = requestFor(auth);
+  assertEquals(signAndVerify(auth, request), "member");
 
-  advance(4999);
-  assertEquals(auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)), "stale_challenge");
+  advance(CHALLENGE_MS - 1);
+
+  assertEquals(signAndVerify(auth, request), "stale_challenge");
 });
 
-Deno.test("verifyRequest() refuses another secret", () => {
-  const { auth } = fixture();
-  const signedRequest = requestFor(auth);
-  const tag = fixture("another").auth.signRequest(signedRequest);
+Deno.test("verifyRequest() rejects a challenge of another process", () => {
+  const { auth } = createAuthenticator();
+  const request = requestFor(createAuthenticator().auth);
 
-  assertEquals(auth.verifyRequest(signedRequest, tag), "wrong_secret");
-  assertEquals(auth.verifyRequest(signedRequest, EMPTY_TAG), "wrong_secret");
+  assertEquals(signAndVerify(auth, request), "stale_challenge");
 });
 
-Deno.test("verifyRequest() refuses a challenge of another process", () => {
-  const { auth } = fixture();
-  const signedRequest = requestFor(fixture().auth);
-  assertEquals(auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)), "stale_challenge");
+Deno.test("verifyRequest() rejects a request without a challenge", () => {
+  const { auth } = createAuthenticator();
+  const request = { ...requestFor(auth), challenge: "" };
 
-  const none = { ...signedRequest, challenge: "" };
-  assertEquals(auth.verifyRequest(none, auth.signRequest(none)), "stale_challenge");
+  assertEquals(signAndVerify(auth, request), "stale_challenge");
 });
 
-Deno.test("verifyRequest() rejects a request in which any field was altered", async (t) => {
-  const changes: Partial<SignedRequest>[] = [
-    { method: "POST" },
-    { path: "/raft/v1/message" },
-    { clusterId: "d" },
-    { from: 3 },
-    { incarnation: 6 },
-    { bootId: "b2" },
-    { to: 4 },
-    { nonce: "n2" },
-    { version: 99 },
-    { configurationIndex: 99 },
-    { body: new Uint8Array([1, 2, 4]) },
-  ];
-  for (const change of changes) {
-    await t.step(Object.keys(change).join(), () => {
-      const { auth } = fixture();
-      const signedRequest = requestFor(auth);
-      const tag = auth.signRequest(signedRequest);
-      const changed = { ...signedRequest, ...change };
+Deno.test("verifyRequest() rejects a request signed with another secret", () => {
+  const { auth } = createAuthenticator();
+  const request = requestFor(auth);
+  const tag = createAuthenticator("another").auth.signRequest(request);
 
-      assertEquals(auth.verifyRequest(changed, tag), "wrong_secret");
-      assertEquals(auth.verifyRequest(signedRequest, tag), "member");
-    });
+  assertEquals(auth.verifyRequest(request, tag), "wrong_secret");
+});
+
+Deno.test("verifyRequest() rejects an unsigned request", () => {
+  const { auth } = createAuthenticator();
+
+  assertEquals(auth.verifyRequest(requestFor(auth), EMPTY_TAG), "wrong_secret");
+});
+
+const ALTERATIONS: Partial<SignedRequest> = {
+  method: "POST",
+  path: "/raft/v1/message",
+  clusterId: "d",
+  from: 3,
+  incarnation: 6,
+  bootId: "b2",
+  to: 4,
+  nonce: "n2",
+  version: 99,
+  configurationIndex: 99,
+  body: new Uint8Array([1, 2, 4]),
+};
+
+for (const [field, value] of Object.entries(ALTERATIONS)) {
+  Deno.test(`verifyRequest() rejects an altered "${field}" without using up the challenge`, () => {
+    const { auth } = createAuthenticator();
+    const request = requestFor(auth);
+    const tag = auth.signRequest(request);
+
+    assertEquals(auth.verifyRequest({ ...request, [field]: value }, tag), "wrong_secret");
+    assertEquals(auth.verifyRequest(request, tag), "member");
+  });
+}
+
+Deno.test("verifyRequest() is busy after maxUsedChallenges requests, until their challenges expire", () => {
+  const { auth, advance } = createAuthenticator();
+  for (let count = 0; count < MAX_USED_CHALLENGES; count++) {
+    assertEquals(signAndVerify(auth, requestFor(auth)), "member");
   }
+  assertEquals(signAndVerify(auth, requestFor(auth)), "busy");
+
+  advance(CHALLENGE_MS + 1);
+
+  assertEquals(signAndVerify(auth, requestFor(auth)), "member");
 });
 
-Deno.test("verifyRequest() remembers a bounded number of used challenges, each until it has expired", () => {
-  const { auth, advance } = fixture();
-  const requests = Array.from({ length: MAX_USED + 1 }, () => requestFor(auth));
-  const verdicts = requests.map((signedRequest) => auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)));
-  assertEquals(verdicts, ["member", "member", "member", "busy"]);
+Deno.test("verifyResponse()", async (t) => {
+  const { auth } = createAuthenticator();
+  const request = requestFor(auth);
+  const tag = auth.signResponse(request, RESPONDER);
 
-  advance(5001);
-  const fresh = requestFor(auth);
-  assertEquals(auth.verifyRequest(fresh, auth.signRequest(fresh)), "member");
-});
+  await t.step("accepts a response signed for the request", () => {
+    assertEquals(auth.verifyResponse(request, RESPONDER, tag), true);
+  });
 
-Deno.test("verifyResponse() accepts only a response signed with the secret for the same request", () => {
-  const { auth } = fixture();
-  const signedRequest = requestFor(auth);
-  const server = { nodeId: 2, incarnation: 9, bootId: "s", content: null };
-  const tag = auth.signResponse(signedRequest, server);
+  await t.step("rejects a response to another request", () => {
+    assertEquals(auth.verifyResponse({ ...request, nonce: "n2" }, RESPONDER, tag), false);
+  });
 
-  assert(auth.verifyResponse(signedRequest, server, tag));
-  assert(!auth.verifyResponse({ ...signedRequest, nonce: "n2" }, server, tag));
-  assert(!auth.verifyResponse(signedRequest, { ...server, bootId: "t" }, tag));
-  assert(!auth.verifyResponse(signedRequest, server, EMPTY_TAG));
-  assert(!auth.verifyResponse(signedRequest, server, auth.signRequest(signedRequest)));
-  assert(!fixture("another").auth.verifyResponse(signedRequest, server, tag));
+  await t.step("rejects an altered responder", () => {
+    assertEquals(auth.verifyResponse(request, { ...RESPONDER, bootId: "t" }, tag), false);
+  });
+
+  await t.step("rejects an unsigned response", () => {
+    assertEquals(auth.verifyResponse(request, RESPONDER, EMPTY_TAG), false);
+  });
+
+  await t.step("rejects the request's own tag, sent back", () => {
+    assertEquals(auth.verifyResponse(request, RESPONDER, auth.signRequest(request)), false);
+  });
+
+  await t.step("rejects a response signed with another secret", () => {
+    assertEquals(createAuthenticator("another").auth.verifyResponse(request, RESPONDER, tag), false);
+  });
 });

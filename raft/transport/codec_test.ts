@@ -1,11 +1,16 @@
-import { assert, assertEquals, assertThrows } from "@std/assert";
-import { FormatError, present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
+// The binary encoding of what Raft nodes send each other. A frame is its length in four bytes, a byte for its kind, and
+// its fields in order. Numbers are varints: seven bits in each byte, lowest first. Apart from Raft's messages, there
+// are pings, pongs and notes, which carry the application's own bytes.
+
+import { assert, assertEquals, assertGreater, assertThrows } from "@std/assert";
+import { FormatError, InvariantError, present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import { encodeFrames, sampleMessages } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import type { Entry } from "../core/mod.ts";
 import { decodeFrame, encodeFrame, type Frame, FRAME_HEADER_BYTES, FRAME_KINDS, FrameDecoder } from "./codec.ts";
 
 const MAX_FRAME_BYTES = 64 * 1024;
 
+/** One frame of every kind, with random fields. The recipient has the highest valid ID. */
 function sampleFrames(random: Random, maxDataBytes = 300): Frame[] {
   const messages = sampleMessages(random, { from: 1, to: 1000, maxDataBytes });
   return [
@@ -22,6 +27,7 @@ function append(prevIndex: number, entries: Entry[]): Frame {
   return { kind: "append", ...ENVELOPE, prevIndex, prevTerm: 0, commit: 0, entries };
 }
 
+/** Feeds bytes to a decoder in pieces of random size, up to `maxPiece`. */
 function decodeInPieces(random: Random, bytes: Uint8Array, maxPiece: number): Frame[] {
   const decoder = new FrameDecoder(MAX_FRAME_BYTES);
   const frames: Frame[] = [];
@@ -36,13 +42,23 @@ function decodeInPieces(random: Random, bytes: Uint8Array, maxPiece: number): Fr
   return frames;
 }
 
-function thrownBy(run: () => void): unknown {
+/** Puts the length in front of a frame's content. */
+function framed(content: ArrayLike<number>): Uint8Array {
+  const frame = new Uint8Array(FRAME_HEADER_BYTES + content.length);
+  new DataView(frame.buffer).setUint32(0, content.length);
+  frame.set(content, FRAME_HEADER_BYTES);
+  return frame;
+}
+
+/** Returns whether decoding fails with a FormatError. Any other error fails the test. */
+function isRefused(decode: () => void, seed: number): boolean {
   try {
-    run();
+    decode();
+    return false;
   } catch (error) {
-    return error;
+    assert(error instanceof FormatError, `seed ${seed}: ${String(error)}`);
+    return true;
   }
-  return undefined;
 }
 
 Deno.test("FrameDecoder decodes every frame, however the bytes are split", () => {
@@ -50,17 +66,16 @@ Deno.test("FrameDecoder decodes every frame, however the bytes are split", () =>
     const random = seededRandom(seed);
     const frames = sampleFrames(random);
     const bytes = encodeFrames(frames);
+
     for (const maxPiece of [1, 7, 500, 100_000]) {
-      const decoded = decodeInPieces(random, bytes, maxPiece);
-      assertEquals(decoded, frames);
+      assertEquals(decodeInPieces(random, bytes, maxPiece), frames);
     }
   }
 });
 
 Deno.test("FrameDecoder decodes a frame that is larger than its initial buffer", () => {
-  const random = seededRandom(1);
-  const frames = sampleFrames(random, 60_000);
-  const decoder = new FrameDecoder(1 << 20);
+  const frames = sampleFrames(seededRandom(1), 60_000);
+  const decoder = new FrameDecoder(1024 * 1024);
   const bytes = encodeFrames(frames);
   const decoded: Frame[] = [];
 
@@ -81,125 +96,134 @@ Deno.test("a decoded entry retains no more memory than its own frame", () => {
     assert(frame.kind === "append");
     const entry = present(frame.entries[0], "the entry");
     assertEquals([...entry.data], [...data]);
-    assert(entry.data.buffer.byteLength < 1200);
+    assert(entry.data.buffer.byteLength < 1200, "its buffer has no room for a second entry");
   }
 });
 
-Deno.test("FrameDecoder throws nothing but FormatError for damaged bytes", () => {
+Deno.test("FrameDecoder throws nothing but FormatError for damaged frames", () => {
+  const seeds = 1500;
   let refused = 0;
-  for (let seed = 1; seed <= 1500; seed++) {
+
+  for (let seed = 1; seed <= seeds; seed++) {
     const random = seededRandom(seed);
     const bytes = encodeFrames(sampleFrames(random, 40));
-    const hits = 1 + randomBelow(random, 4);
-
-    for (let hit = 0; hit < hits; hit++) {
+    const damagedBytes = 1 + randomBelow(random, 4);
+    for (let count = 0; count < damagedBytes; count++) {
       bytes[randomBelow(random, bytes.length)] = randomBelow(random, 256);
     }
-    const error = thrownBy(() => decodeInPieces(random, bytes, 4000));
-    if (error === undefined) continue;
 
-    assert(error instanceof FormatError, `seed ${seed}: ${String(error)}`);
-    refused += 1;
+    if (isRefused(() => decodeInPieces(random, bytes, 4000), seed)) refused += 1;
   }
 
-  assert(refused > 500, `only ${refused} of the damaged streams were refused`);
+  // Frames have no checksum, so some damage only changes a value.
+  assertGreater(refused, seeds / 3);
 });
 
-Deno.test("FrameDecoder throws nothing but FormatError for noise", () => {
+Deno.test("FrameDecoder throws nothing but FormatError for frames of random content", () => {
   for (let seed = 1; seed <= 1000; seed++) {
     const random = seededRandom(seed);
     const content = Uint8Array.from({ length: 1 + randomBelow(random, 200) }, () => randomBelow(random, 256));
-
+    // The kind is nearly always valid, so that decoding gets to the fields.
     content[0] = randomBelow(random, FRAME_KINDS.length + 1);
-    const frame = new Uint8Array(FRAME_HEADER_BYTES + content.length);
-    new DataView(frame.buffer).setUint32(0, content.length);
-    frame.set(content, FRAME_HEADER_BYTES);
-    const error = thrownBy(() => decodeInPieces(random, frame, 300));
 
-    assert(error === undefined || error instanceof FormatError, `seed ${seed}: ${String(error)}`);
+    // Either result is fine: `isRefused()` asserts the kind of error.
+    isRefused(() => decodeInPieces(random, framed(content), 300), seed);
   }
 });
 
 Deno.test("FrameDecoder refuses a frame over the limit at its header", () => {
   const decoder = new FrameDecoder(1000);
-  // The header announces 3 * 256 + 233 = 1001 bytes.
-  const error = thrownBy(() => decoder.decode(Uint8Array.of(0, 0, 3, 233)));
+  const header = framed(new Uint8Array(1001)).subarray(0, FRAME_HEADER_BYTES);
 
-  assert(error instanceof FormatError);
-  assert(error.message.includes("1001"));
+  assertThrows(() => decoder.decode(header), FormatError, "1001");
 });
 
 Deno.test("FrameDecoder takes a frame of exactly the limit", () => {
-  const frame: Frame = { kind: "ping", sentAtUs: 1 };
-  const decoder = new FrameDecoder(2);
+  const ping: Frame = { kind: "ping", sentAtUs: 1 };
+  const bytes = encodeFrame(ping);
+  const decoder = new FrameDecoder(bytes.length - FRAME_HEADER_BYTES);
 
-  assertEquals(decoder.decode(encodeFrames([frame])), [frame]);
+  assertEquals(decoder.decode(bytes), [ping]);
 });
 
-Deno.test("FrameDecoder keeps throwing after an invalid frame", () => {
-  const decoder = new FrameDecoder(1000);
-  const first = thrownBy(() => decoder.decode(Uint8Array.of(0, 0, 0, 1, 99)));
-  const ping = encodeFrames([{ kind: "ping", sentAtUs: 1 }]);
+const UNKNOWN_KIND = 200;
 
-  assert(first instanceof FormatError);
+Deno.test("FrameDecoder keeps throwing after an invalid frame", () => {
+  const decoder = new FrameDecoder(MAX_FRAME_BYTES);
+  const first = assertThrows(() => decoder.decode(framed([UNKNOWN_KIND])), FormatError);
+  const ping = encodeFrame({ kind: "ping", sentAtUs: 1 });
+
   assertThrows(() => decoder.decode(ping), FormatError, first.message);
 });
 
-const codeOf = (kind: Frame["kind"]): number => FRAME_KINDS.indexOf(kind);
-const TIMEOUT_NOW = codeOf("timeout_now");
-/** An envelope from node 1 to node 2. */
-const ENVELOPE_BYTES = [1, 2, 0, 0, 0];
-/** A snapshot chunk of a configuration with two voters. */
-const chunkOf = (...ids: [number, number]): number[] => [
-  ...[codeOf("snapshot_chunk"), ...ENVELOPE_BYTES, 1, 1, 2],
-  ...ids.flatMap((id) => [id, 0, 0, 0, 0, 0]),
-  ...[1, 0, 0, 0],
-];
+// The encoder refuses invalid frames, so these helpers build their bytes by hand.
 
-const REFUSED_CONTENTS: readonly [string, readonly number[]][] = [
+function codeOf(kind: Frame["kind"]): number {
+  return FRAME_KINDS.indexOf(kind);
+}
+
+/** The start of every message: its kind, sender and recipient (node 2), their incarnations, and the term. */
+function messageBytes(kind: Frame["kind"], { from = [1] } = {}): number[] {
+  return [codeOf(kind), ...from, 2, 0, 0, 0];
+}
+
+/** An append of one empty entry. */
+function appendBytes({ prevIndex, entryIndex }: { prevIndex: number; entryIndex: number }): number[] {
+  const [prevTerm, commit, entryCount, entryTerm, entryKind, dataLength] = [0, 0, 1, 1, 0, 0];
+  const entry = [entryIndex, entryTerm, entryKind, dataLength];
+  return [...messageBytes("append"), prevIndex, prevTerm, commit, entryCount, ...entry];
+}
+
+/** An empty snapshot chunk, whose configuration has these voters. */
+function chunkBytes({ memberIds }: { memberIds: number[] }): number[] {
+  const [index, term, configurationIndex, sizeBytes, offset, dataLength] = [1, 1, 1, 0, 0, 0];
+  // A member has five more fields, for which 0 is valid.
+  const members = memberIds.flatMap((id) => [id, 0, 0, 0, 0, 0]);
+  const snapshot = [index, term, memberIds.length, ...members, configurationIndex, sizeBytes];
+  return [...messageBytes("snapshot_chunk"), ...snapshot, offset, dataLength];
+}
+
+Deno.test("decodeFrame() accepts hand-built frames that are valid", () => {
+  const kindOf = (content: number[]): string => decodeFrame(Uint8Array.from(content)).kind;
+
+  assertEquals(kindOf(messageBytes("timeout_now")), "timeout_now");
+  assertEquals(kindOf(appendBytes({ prevIndex: 4, entryIndex: 5 })), "append");
+  assertEquals(kindOf(chunkBytes({ memberIds: [1, 2] })), "snapshot_chunk");
+});
+
+const INVALID_CONTENTS: readonly [string, readonly number[]][] = [
   ["an empty frame", []],
-  ["an unknown kind", [200]],
-  ["a kind without its body", [codeOf("append")]],
-  ["bytes after the end", [codeOf("ping"), 0, 0]],
-  ["a note that is cut short", [codeOf("note"), 2, 0]],
-  ["a flag that is 2", [codeOf("vote_response"), ...ENVELOPE_BYTES, 2, 0]],
-  ["a node with id 0", [TIMEOUT_NOW, 0, 2, 0, 0, 0]],
-  ["a node with id 1001", [TIMEOUT_NOW, 0xe9, 7, 2, 0, 0, 0]],
+  ["an unknown kind", [UNKNOWN_KIND]],
+  ["a kind without its fields", [codeOf("append")]],
+  ["a byte after a ping's only field", [codeOf("ping"), 0, 0]],
+  ["a note that has one of its two bytes", [codeOf("note"), 2, 0]],
+  ["a boolean that is 2", [...messageBytes("vote_response"), 2, 0]],
+  ["node ID 0", messageBytes("timeout_now", { from: [0] })],
+  ["node ID 1001, one above the highest", messageBytes("timeout_now", { from: [0xe9, 7] })],
   ["a number above 2^53 - 1", [codeOf("ping"), ...new Array(7).fill(0xff), 0x10]],
-  // After the envelope: prevIndex 4, prevTerm, commit, one entry, and that entry, whose index is 6.
-  ["an entry after a gap", [codeOf("append"), ...ENVELOPE_BYTES, 4, 0, 0, 1, 6, 1, 0, 0]],
-  ["members out of order", chunkOf(2, 1)],
+  ["an entry after a gap", appendBytes({ prevIndex: 4, entryIndex: 6 })],
+  ["members out of order", chunkBytes({ memberIds: [2, 1] })],
 ];
 
-Deno.test("decodeFrame() accepts the corrected versions of the invalid frames", () => {
-  const gapless = [codeOf("append"), ...ENVELOPE_BYTES, 4, 0, 0, 1, 5, 1, 0, 0];
-  for (const content of [[TIMEOUT_NOW, ...ENVELOPE_BYTES], gapless, chunkOf(1, 2)]) {
-    assertEquals(codeOf(decodeFrame(Uint8Array.from(content)).kind), content[0]);
-  }
-});
+for (const [what, content] of INVALID_CONTENTS) {
+  Deno.test(`FrameDecoder refuses ${what}`, () => {
+    const decoder = new FrameDecoder(MAX_FRAME_BYTES);
 
-Deno.test("FrameDecoder rejects invalid frames", async (t) => {
-  for (const [what, content] of REFUSED_CONTENTS) {
-    await t.step(what, () => {
-      const bytes = Uint8Array.of(0, 0, 0, content.length, ...content);
-      const decoder = new FrameDecoder(1000);
+    assertThrows(() => decoder.decode(framed(content)), FormatError);
+  });
+}
 
-      assert(thrownBy(() => decoder.decode(bytes)) instanceof FormatError);
-    });
-  }
-});
+Deno.test("decodeFrame() refuses an entry count that cannot fit in the frame", () => {
+  const [prevIndex, prevTerm, commit] = [0, 0, 0];
+  const maxUint32 = [0xff, 0xff, 0xff, 0xff, 0x0f];
+  const content = Uint8Array.of(...messageBytes("append"), prevIndex, prevTerm, commit, ...maxUint32);
 
-Deno.test("decodeFrame() rejects an entry count that cannot fit in the frame", () => {
-  const count = [0xff, 0xff, 0xff, 0xff, 0x0f];
-  const content = Uint8Array.of(codeOf("append"), ...ENVELOPE_BYTES, 0, 0, 0, ...count);
-  const error = thrownBy(() => decodeFrame(content));
-
-  assert(error instanceof FormatError && error.message.includes("4294967295"));
+  assertThrows(() => decodeFrame(content), FormatError, String(2 ** 32 - 1));
 });
 
 Deno.test("encodeFrame() refuses appended entries with a gap", () => {
-  const data = new Uint8Array(0);
-  const error = thrownBy(() => encodeFrame(append(4, [{ index: 6, term: 1, kind: "noop", data }])));
+  const prevIndex = 4;
+  const frame = append(prevIndex, [{ index: 6, term: 1, kind: "noop", data: new Uint8Array(0) }]);
 
-  assert(error instanceof Error && error.name === "InvariantError");
+  assertThrows(() => encodeFrame(frame), InvariantError);
 });

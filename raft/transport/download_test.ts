@@ -1,5 +1,7 @@
-import { assert, assertEquals, assertRejects } from "@std/assert";
-import { present } from "../../base/mod.ts";
+// A node streams a named download from a peer, over the HTTP transport on localhost. `withNodes()` starts one node for
+// each set of options.
+
+import { assertEquals, assertGreater, assertRejects } from "@std/assert";
 import { waitFor } from "../../tests/kits/base/wait.ts";
 import { type TransportTestNode, withNodes } from "../../tests/kits/raft/http/transport_kit.ts";
 import { HandshakeRefusedError } from "./protocol.ts";
@@ -8,119 +10,131 @@ import type { HttpTransportOptions } from "./transport.ts";
 const CHUNK = new Uint8Array(64 * 1024).fill(7);
 const TIMEOUTS = { idleTimeoutMs: 10_000 };
 
+/** The sending end of a download. */
 interface Source {
+  /** The options of a node that serves it. */
   readonly options: Partial<HttpTransportOptions>;
-  /** How many chunks were pulled. */
-  asked(): number;
+  pulledChunks(): number;
   isCancelled(): boolean;
 }
 
-/** A download named "data" that sends `count` chunks, and then ends or stalls. */
-function source(count: number, end: "ends" | "is silent"): Source {
-  let asked = 0;
+/** A download named "data" that sends some chunks, and then ends or stalls. */
+function createSource({ chunks, stalls = false }: { chunks: number; stalls?: boolean }): Source {
+  let pulled = 0;
   let isCancelled = false;
-  const feed = (): ReadableStream<Uint8Array<ArrayBuffer>> =>
+  const open = (): ReadableStream<Uint8Array<ArrayBuffer>> =>
     new ReadableStream({
       pull: (controller) => {
-        asked += 1;
-        if (asked <= count) return controller.enqueue(CHUNK);
-        if (end === "ends") return controller.close();
-        return new Promise(() => {});
+        pulled += 1;
+        if (pulled <= chunks) return controller.enqueue(CHUNK);
+        return stalls ? new Promise(() => {}) : controller.close();
       },
       cancel: () => {
         isCancelled = true;
       },
     });
   return {
-    options: { onDownload: (name) => Promise.resolve(name === "data" ? feed() : null) },
-    asked: () => asked,
+    options: { onDownload: (name) => Promise.resolve(name === "data" ? open() : null) },
+    pulledChunks: () => pulled,
     isCancelled: () => isCancelled,
   };
 }
 
-/** Downloads from `b` to `a`, and returns the number of bytes. */
-async function downloadBytes(
-  a: TransportTestNode | undefined,
-  b: TransportTestNode | undefined,
-  name = "data",
-  timeouts = TIMEOUTS,
-): Promise<number> {
-  const peer = { id: 2, address: present(b, "node 2").address };
-  const { transport } = present(a, "node 1");
+function peerOf({ id, address }: TransportTestNode): { id: number; address: string } {
+  return { id, address };
+}
+
+/** Reads a download to its end, and returns its size. */
+async function countBytes(download: AsyncIterable<Uint8Array>): Promise<number> {
   let bytes = 0;
-  for await (const chunk of transport.download(peer, name, timeouts)) {
-    bytes += chunk.length;
-  }
+  for await (const chunk of download) bytes += chunk.length;
   return bytes;
 }
 
+/** Waits until nothing was pulled from a source for more than 20 polls in a row. */
+function untilPaused(source: Source): Promise<void> {
+  let idlePolls = 0;
+  let pulledBefore = 0;
+  return waitFor("the sender pauses", () => {
+    idlePolls = source.pulledChunks() === pulledBefore ? idlePolls + 1 : 0;
+    pulledBefore = source.pulledChunks();
+    return idlePolls > 20;
+  });
+}
+
 Deno.test("download() receives everything that the peer sends", async () => {
-  const { options } = source(50, "ends");
-  await withNodes([{}, options], async (a, b) => {
-    assertEquals(await downloadBytes(a, b), 50 * CHUNK.length);
+  const source = createSource({ chunks: 50 });
+  await withNodes([{}, source.options], async (receiver, sender) => {
+    const bytes = await countBytes(receiver.transport.download(peerOf(sender), "data", TIMEOUTS));
+
+    assertEquals(bytes, 50 * CHUNK.length);
   });
 });
 
 Deno.test("download() gives nothing to a node that does not know the secret", async () => {
-  const { options, asked } = source(1, "ends");
-  const guess = { secret: new TextEncoder().encode("a guess") };
-  await withNodes([guess, options], async (a, b) => {
-    const error = await downloadBytes(a, b).catch((cause) => cause);
-    assert(error instanceof HandshakeRefusedError);
-    assertEquals([error.reason, asked()], ["wrong_secret", 0]);
+  const source = createSource({ chunks: 1 });
+  const secret = new TextEncoder().encode("a guess");
+  await withNodes([{ secret }, source.options], async (receiver, sender) => {
+    const download = receiver.transport.download(peerOf(sender), "data", TIMEOUTS);
+
+    const error = await assertRejects(() => countBytes(download), HandshakeRefusedError);
+    assertEquals(error.reason, "wrong_secret");
+    assertEquals(source.pulledChunks(), 0);
   });
 });
 
-Deno.test("download() refuses unknown names", async () => {
-  const { options } = source(1, "ends");
-  await withNodes([{}, options], async (a, b) => {
-    await assertRejects(() => downloadBytes(a, b, "other"), HandshakeRefusedError);
+Deno.test("download() is refused for an unknown name", async () => {
+  const source = createSource({ chunks: 1 });
+  await withNodes([{}, source.options], async (receiver, sender) => {
+    const download = receiver.transport.download(peerOf(sender), "other", TIMEOUTS);
+
+    await assertRejects(() => countBytes(download), HandshakeRefusedError);
   });
 });
 
 Deno.test("download() fails when the sender stalls for idleTimeoutMs", async () => {
-  const { options } = source(3, "is silent");
-  await withNodes([{}, options], async (a, b) => {
-    await assertRejects(() => downloadBytes(a, b, "data", { idleTimeoutMs: 150 }), Error, "sent no data for 150 ms");
+  const source = createSource({ chunks: 3, stalls: true });
+  await withNodes([{}, source.options], async (receiver, sender) => {
+    const download = receiver.transport.download(peerOf(sender), "data", { idleTimeoutMs: 150 });
+
+    await assertRejects(() => countBytes(download), Error, "sent no data for 150 ms");
   });
 });
 
-Deno.test("download() applies backpressure to the sender, and ends it with the reader", async () => {
-  const endless = source(Infinity, "ends");
-  await withNodes([{}, endless.options], async (a, b) => {
-    const peer = { id: 2, address: present(b, "node 2").address };
-    const { transport } = present(a, "node 1");
-    let idlePolls = 0;
-    let last = 0;
+Deno.test("download() pauses the sender while nothing is read", async () => {
+  const source = createSource({ chunks: Infinity });
+  await withNodes([{}, source.options], async (receiver, sender) => {
+    await using download = receiver.transport.download(peerOf(sender), "data", TIMEOUTS);
 
-    for await (const _piece of transport.download(peer, "data", TIMEOUTS)) {
-      // The reader pauses here, so the sender must stop once the buffers are full.
-      await waitFor("the sender waits", () => {
-        idlePolls = endless.asked() === last ? idlePolls + 1 : 0;
-        last = endless.asked();
-        return idlePolls > 20;
-      });
+    await download.next();
+
+    await untilPaused(source);
+    assertGreater(source.pulledChunks(), 0);
+  });
+});
+
+Deno.test("download() cancels a paused sender when the reader leaves its loop", async () => {
+  const source = createSource({ chunks: Infinity });
+  await withNodes([{}, source.options], async (receiver, sender) => {
+    for await (const _chunk of receiver.transport.download(peerOf(sender), "data", TIMEOUTS)) {
+      await untilPaused(source);
       break;
     }
 
-    assert(endless.asked() > 0);
-    await waitFor("the sender is cancelled", endless.isCancelled);
+    await waitFor("the sender is cancelled", source.isCancelled);
   });
 });
 
-Deno.test("download() ends when it is aborted", async () => {
-  const endless = source(Infinity, "ends");
-  await withNodes([{}, endless.options], async (a, b) => {
+Deno.test("download() stops at both ends when it is aborted", async () => {
+  const source = createSource({ chunks: Infinity });
+  await withNodes([{}, source.options], async (receiver, sender) => {
     const abort = new AbortController();
-    const peer = { id: 2, address: present(b, "node 2").address };
-    const chunks = present(a, "node 1").transport.download(peer, "data", { ...TIMEOUTS, signal: abort.signal });
+    const download = receiver.transport.download(peerOf(sender), "data", { ...TIMEOUTS, signal: abort.signal });
+    await download.next();
 
-    await chunks.next();
     abort.abort(new Error("enough"));
 
-    await assertRejects(async () => {
-      while (!(await chunks.next()).done);
-    });
-    await waitFor("the sender is cancelled", endless.isCancelled);
+    await assertRejects(() => countBytes(download));
+    await waitFor("the sender is cancelled", source.isCancelled);
   });
 });

@@ -1,7 +1,8 @@
 // The transport's evidence about peers, which lets Raft elect without a timeout: "gone 2" means that node 2's process
-// has exited, and "present 2" that it may be running.
+// has exited, and "present 2" that it may be running. `probe()` asks for fresh evidence about a peer.
 
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals } from "@std/assert";
+import { setTimeout as sleep } from "node:timers/promises";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { waitFor } from "../../tests/kits/base/wait.ts";
 import {
@@ -11,20 +12,15 @@ import {
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
 
-const CHILD = 2;
+const PEER = 2;
 
-/** Another process with a node of its own. */
-interface Child {
-  kill(signal: Deno.Signal): void;
-  readonly over: Promise<Deno.CommandStatus>;
-}
-
-function spawnNode(port: number, peerAddress: string): Child {
+/** Starts node 2 in a process of its own, with node 1 at `peerAddress`. */
+function spawnNode(port: number, peerAddress: string): Deno.ChildProcess {
   const transportModule = import.meta.resolve("./mod.ts");
   const program = `
     import { createHttpTransport } from ${JSON.stringify(transportModule)};
     const node = createHttpTransport({
-      nodeId: ${CHILD},
+      nodeId: ${PEER},
       incarnation: 1,
       clusterId: "cluster-a",
       secret: new Uint8Array([${TEST_SECRET}]),
@@ -33,121 +29,134 @@ function spawnNode(port: number, peerAddress: string): Child {
     await node.start({ message() {}, gone() {}, present() {} });
     node.setPeers(new Map([[1, ${JSON.stringify(peerAddress)}]]));
   `;
-  const child = new Deno.Command(Deno.execPath(), {
-    args: ["eval", "--no-check", program],
-    stdout: "null",
-    stderr: "inherit",
-  }).spawn();
-  return { kill: (signal) => child.kill(signal), over: child.status };
+  const args = ["eval", "--no-check", program];
+  return new Deno.Command(Deno.execPath(), { args, stdout: "null", stderr: "inherit" }).spawn();
 }
 
-/** Runs with a node here and a node in another process that know each other. */
+/** Kills a process unless it has exited. */
+async function ensureExited(child: Deno.ChildProcess): Promise<void> {
+  const isRunning = await Promise.race([child.status, null]) === null;
+  if (isRunning) child.kill("SIGKILL");
+  await child.status;
+}
+
+/** Runs a test with a node that is connected to a peer in a child process. `respawn()` starts that peer again. */
 async function withChild(
-  run: (node: TransportTestNode, child: Child, respawn: () => Child) => Promise<void>,
+  run: (node: TransportTestNode, child: Deno.ChildProcess, respawn: () => void) => Promise<void>,
 ): Promise<void> {
-  const children: Child[] = [];
   const port = freePort();
   await withNodes([{}], async (node) => {
-    const respawn = (): Child => {
-      const child = spawnNode(port, node.address);
-      children.push(child);
-      return child;
-    };
-    try {
-      const child = respawn();
-      node.transport.setPeers(new Map([[CHILD, `127.0.0.1:${port}`]]));
-      await waitFor("it is there", () => node.evidence.includes("present 2"));
-      await run(node, child, respawn);
-    } finally {
-      for (const child of children) {
-        const status = await Promise.race([child.over, null]);
-        if (status === null) child.kill("SIGKILL");
-        await child.over;
-      }
-    }
+    await using children = new AsyncDisposableStack();
+    const spawn = (): Deno.ChildProcess => children.adopt(spawnNode(port, node.address), ensureExited);
+    const child = spawn();
+    node.transport.setPeers(new Map([[PEER, `127.0.0.1:${port}`]]));
+    await untilLatestIs(node, "present 2");
+    await run(node, child, spawn);
   });
 }
 
-Deno.test("gone is emitted once when a peer's process is killed, and present when it is back", async () => {
+function untilLatestIs(node: TransportTestNode, evidence: string): Promise<void> {
+  return waitFor(evidence, () => node.evidence.at(-1) === evidence);
+}
+
+/** Probes the peer, and returns the evidence that results. */
+async function probePeer(node: TransportTestNode): Promise<string | undefined> {
+  const countBefore = node.evidence.length;
+  node.transport.probe(PEER);
+  await waitFor("the probe's result", () => node.evidence.length > countBefore);
+  return node.evidence.at(-1);
+}
+
+function isReceiving(node: TransportTestNode): boolean {
+  return node.transport.stats().get(PEER)?.receivingSinceMs !== null;
+}
+
+Deno.test("a peer whose process is killed", async (t) => {
+  // The steps share the two nodes, and run in order.
   await withChild(async (node, child, respawn) => {
-    assertEquals(node.evidence, ["present 2"]);
-    child.kill("SIGKILL");
-    await waitFor("it is gone", () => node.evidence.includes("gone 2"));
-    await child.over;
-    assertEquals(node.evidence, ["present 2", "gone 2"]);
+    await t.step("is reported as gone once", async () => {
+      child.kill("SIGKILL");
+      await untilLatestIs(node, "gone 2");
+      await child.status;
 
-    node.transport.probe(CHILD);
-    await waitFor("the probe's answer", () => node.evidence.length === 3);
-    assertEquals(node.evidence.at(-1), "gone 2");
+      assertEquals(node.evidence, ["present 2", "gone 2"]);
+    });
 
-    respawn();
-    await waitFor("it is back", () => node.evidence.at(-1) === "present 2");
-    node.transport.probe(CHILD);
-    const countBefore = node.evidence.length;
-    await waitFor("the probe's answer", () => node.evidence.length > countBefore);
-    assertEquals(node.evidence.at(-1), "present 2");
+    await t.step("is found gone by a probe", async () => {
+      assertEquals(await probePeer(node), "gone 2");
+    });
+
+    await t.step("is reported as present after a restart", async () => {
+      respawn();
+
+      await untilLatestIs(node, "present 2");
+    });
+
+    await t.step("is then found present by a probe", async () => {
+      assertEquals(await probePeer(node), "present 2");
+    });
   });
 });
 
-Deno.test("gone is not emitted for a process that is only frozen", async () => {
+Deno.test("a peer whose process is only frozen is never reported as gone", async () => {
   await withChild(async (node, child) => {
     child.kill("SIGSTOP");
-    await waitFor("its stream is dropped", () => {
-      return node.transport.stats().get(CHILD)?.receivingSinceMs === null;
-    });
-    node.transport.probe(CHILD);
-    await waitFor("the probe's answer", () => node.evidence.length > 1);
+    await waitFor("its stream is dropped", () => !isReceiving(node));
+    await probePeer(node);
     child.kill("SIGCONT");
-    await waitFor("the stream reconnects", () => {
-      return node.transport.stats().get(CHILD)?.receivingSinceMs !== null;
-    });
+    await waitFor("its stream is reopened", () => isReceiving(node));
 
-    assert(!node.evidence.includes("gone 2"), node.evidence.join());
+    assertEquals(node.evidence.includes("gone 2"), false, node.evidence.join());
   });
 });
 
-Deno.test("gone is emitted for a peer that never connected only after a probe", async () => {
-  const node = await startTransportNode(1);
-  try {
-    node.transport.setPeers(new Map([[CHILD, `127.0.0.1:${freePort()}`]]));
-    await new Promise((resolve) => setTimeout(resolve, 200));
+Deno.test("a peer that never connected is reported as gone only after a probe", async () => {
+  await withNodes([{}], async (node) => {
+    node.transport.setPeers(new Map([[PEER, `127.0.0.1:${freePort()}`]]));
+    // Long enough for several refused connections.
+    await sleep(200);
     assertEquals(node.evidence, []);
 
-    node.transport.probe(CHILD);
-    await waitFor("the probe's answer", () => node.evidence.length > 0);
+    await probePeer(node);
 
-    // Nothing is known about node 7, so it must not be reported as gone.
-    node.transport.probe(7);
-    assertEquals(node.evidence, ["gone 2", "present 7"]);
-  } finally {
-    await node.transport.stop();
-  }
-});
-
-Deno.test("gone is emitted when a peer stops gracefully", async () => {
-  await withNodes([{}, {}], async (a, b) => {
-    a.transport.setPeers(new Map([[2, b.address]]));
-    await waitFor("it is there", () => a.evidence.includes("present 2"));
-    await b.transport.stop();
-    await waitFor("it is gone", () => a.evidence.includes("gone 2"));
+    assertEquals(node.evidence, ["gone 2"]);
   });
 });
 
-Deno.test("a node that comes back is reconnected at once, however long the backoff", async () => {
-  const LONG_MS = 60_000;
-  const limits = { retryMinMs: LONG_MS, retryRefusedMs: LONG_MS };
+Deno.test("a probe reports an unknown node as present, as nothing shows that it has exited", async () => {
+  await withNodes([{}], (node) => {
+    node.transport.probe(7);
+
+    assertEquals(node.evidence, ["present 7"]);
+    return Promise.resolve();
+  });
+});
+
+Deno.test("a peer that stops gracefully is reported as gone", async () => {
+  await withNodes([{}, {}], async (node, peer) => {
+    node.transport.setPeers(new Map([[PEER, peer.address]]));
+    await untilLatestIs(node, "present 2");
+
+    await peer.transport.stop();
+
+    await untilLatestIs(node, "gone 2");
+  });
+});
+
+Deno.test("a peer that comes back is reconnected at once, however long the backoff", async () => {
+  const limits = { retryMinMs: 60_000, retryRefusedMs: 60_000 };
   const listen = { host: "127.0.0.1", port: freePort() };
-  await withNodes([{ limits }], async (node) => {
-    const connections = (): number => node.evidence.filter((event) => event === "present 2").length;
-    const first = await startTransportNode(2, { listen });
-    node.transport.setPeers(new Map([[2, first.address]]));
-    await waitFor("it is there", () => connections() === 1);
-    await first.transport.stop();
-    await waitFor("it is gone", () => node.evidence.includes("gone 2"));
-    const restarted = await startTransportNode(2, { listen });
+  await withNodes([{ limits }, { listen }], async (node, peer) => {
+    node.transport.setPeers(new Map([[PEER, peer.address]]));
+    await untilLatestIs(node, "present 2");
+    await peer.transport.stop();
+    await untilLatestIs(node, "gone 2");
+
+    const restarted = await startTransportNode(PEER, { listen });
     try {
-      restarted.transport.setPeers(new Map([[1, node.address]]));
-      await waitFor("it is there again", () => connections() === 2);
+      restarted.transport.setPeers(new Map([[node.id, node.address]]));
+
+      await untilLatestIs(node, "present 2");
     } finally {
       await restarted.transport.stop();
     }

@@ -1,11 +1,17 @@
+// The server side of the Raft transport, called without a network. Node 1 fetches a challenge from node 2, and then
+// sends a request that is signed together with it. The signature is called a tag. A request opens a stream of messages,
+// delivers one message, or starts a download.
+//
+// An incarnation identifies a node's data directory, and a boot ID its process.
+
 import { assert, assertEquals, assertRejects } from "@std/assert";
-import { seededRandom, systemClock } from "../../base/mod.ts";
+import { present, seededRandom, systemClock } from "../../base/mod.ts";
 import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import { authenticatorOf, TEST_SECRET } from "../../tests/kits/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
 import { Authenticator, type AuthProof, removedContent, type SignedRequest } from "./auth.ts";
 import { createKeyPair, type ListedMember, type MemberKeys, signWith } from "./member_keys.ts";
-import { encodeFrame, FRAME_HEADER_BYTES } from "./codec.ts";
+import { encodeFrame, type Frame, FRAME_HEADER_BYTES } from "./codec.ts";
 import { PeerHandler, type PeerHandlerOptions } from "./handler.ts";
 import {
   CHALLENGE_HEADER,
@@ -25,25 +31,31 @@ import { limitsFrom } from "./limits.ts";
 const LIMITS = limitsFrom({ requestTimeoutMs: 50, maxServedRequests: 2 });
 const LOCAL_CLIENT = { host: "127.0.0.1" };
 const EMPTY_TAG: AuthProof = { mac: "", signature: "" };
+/** How node 2 identifies itself in a response. */
+const RESPONDER = { nodeId: 2, incarnation: 9, bootId: "b", content: null };
+/** A caller for which node 2 has no capacity. */
+const UNWELCOME_ID = 999;
 
-interface Fixture {
+interface TestNode {
   readonly handler: ServePeer;
   readonly authenticator: Authenticator;
   readonly messages: Message[];
-  readonly opened: number[];
+  /** The peers for which a stream was opened. */
+  readonly streams: number[];
 }
 
-function feedOf(pieces: string[]): ReadableStream<Uint8Array<ArrayBuffer>> {
+function streamOf(pieces: string[]): ReadableStream<Uint8Array<ArrayBuffer>> {
   return ReadableStream.from(pieces.map((text) => new TextEncoder().encode(text)));
 }
 
-/** The handler of node 2. It accepts every peer except 999, and serves one download, named "much". */
-function fixture(
-  authenticator = authenticatorOf(TEST_SECRET),
-  { keys = null, ...more }: Partial<PeerHandlerOptions & Pick<PeerContext, "keys">> = {},
-): Fixture {
+/** Creates the handler of node 2, whose host name is "node2". It serves one download, named "letters". */
+function createNode(
+  { authenticator = authenticatorOf(TEST_SECRET), keys = null, ...options }: Partial<
+    PeerHandlerOptions & Pick<PeerContext, "authenticator" | "keys">
+  > = {},
+): TestNode {
   const messages: Message[] = [];
-  const opened: number[] = [];
+  const streams: number[] = [];
   const { serve: handler } = new PeerHandler({
     self: { clusterId: "c", nodeId: 2, incarnation: 9, bootId: "b" },
     versions: { min: 1, max: 1 },
@@ -56,22 +68,22 @@ function fixture(
     names: ["node2"],
     isServing: () => true,
     peerOf: (id) =>
-      id === 999 ? null : {
+      id === UNWELCOME_ID ? null : {
         acceptStream: () => {
-          opened.push(id);
+          streams.push(id);
           return new ReadableStream();
         },
         receive: (message) => messages.push(message),
       },
     onCall: (name, body) => Promise.resolve(new TextEncoder().encode(`${name} ${body.length}`)),
-    onDownload: (name) => Promise.resolve(name === "much" ? feedOf(["a", "bc"]) : null),
-    ...more,
+    onDownload: (name) => Promise.resolve(name === "letters" ? streamOf(["a", "bc"]) : null),
+    ...options,
   });
-  return { handler, authenticator, messages, opened };
+  return { handler, authenticator, messages, streams };
 }
 
 /** Fetches a challenge, and returns node 1's request for a stream, with some fields changed. */
-async function requestTo({ handler }: Fixture, changes: Partial<SignedRequest> = {}): Promise<SignedRequest> {
+async function requestTo({ handler }: TestNode, changes: Partial<SignedRequest> = {}): Promise<SignedRequest> {
   const url = `http://node2${CHALLENGE_PATH}`;
   const response = await handler(new Request(url), LOCAL_CLIENT);
   return {
@@ -91,243 +103,313 @@ async function requestTo({ handler }: Fixture, changes: Partial<SignedRequest> =
   };
 }
 
-/** Sends a request, and returns the status and the reason for a refusal. */
+function downloadRequestTo(node: TestNode, name: string): Promise<SignedRequest> {
+  return requestTo(node, { method: "POST", path: DOWNLOAD_PATH + name });
+}
+
+/** Sends a request. By default it has the right tag. */
 async function send(
-  { handler }: Fixture,
-  signedRequest: SignedRequest,
-  tag: AuthProof,
-): Promise<[number, string | null]> {
-  const request = new Request(`http://node2${signedRequest.path}`, {
-    method: signedRequest.method,
-    headers: signedRequestHeaders(signedRequest, tag),
-    ...(signedRequest.method === "GET" ? {} : { body: signedRequest.body.slice() }),
-  });
-  const response = await handler(request, LOCAL_CLIENT);
-  const answer = response.headers.get(REFUSAL_HEADER);
+  node: TestNode,
+  request: SignedRequest,
+  tag = node.authenticator.signRequest(request),
+): Promise<Response> {
+  const { method, path } = request;
+  const body = method === "GET" ? null : request.body.slice();
+  const headers = signedRequestHeaders(request, tag);
+  return await node.handler(new Request(`http://node2${path}`, { method, headers, body }), LOCAL_CLIENT);
+}
+
+/** Discards a response's body, and returns its status with the reason for a refusal, such as "401 wrong_secret". */
+async function outcomeOf(response: Response): Promise<string> {
   await response.body?.cancel();
-  return [response.status, answer];
+  const reason = response.headers.get(REFUSAL_HEADER);
+  return reason === null ? `${response.status}` : `${response.status} ${reason}`;
 }
 
-function vote(from: number, to: number): Uint8Array {
-  const options = { from, to, maxDataBytes: 0 };
-  const message = sampleMessage(seededRandom(1), "vote", options);
-  return encodeFrame(message).slice(FRAME_HEADER_BYTES);
+Deno.test("PeerHandler opens a stream for an authenticated peer", async () => {
+  const node = createNode();
+
+  const response = await send(node, await requestTo(node));
+
+  assertEquals(await outcomeOf(response), "200");
+  assertEquals(node.streams, [1]);
+});
+
+Deno.test("PeerHandler refuses a replayed request", async () => {
+  const node = createNode();
+  const request = await requestTo(node);
+  await outcomeOf(await send(node, request));
+
+  const replay = await send(node, request);
+
+  assertEquals(await outcomeOf(replay), "401 stale_challenge");
+  assertEquals(node.streams, [1]);
+});
+
+const INVALID_REQUESTS: readonly [what: string, changes: Partial<SignedRequest>, outcome: string][] = [
+  ["for another cluster", { clusterId: "d" }, "403 foreign_cluster"],
+  ["for another node", { to: 3 }, "421 wrong_node"],
+  ["from its own ID", { from: 2 }, "421 wrong_node"],
+  ["without a challenge", { challenge: "" }, "401 stale_challenge"],
+  ["for a path below the stream's", { path: `${STREAM_PATH}/side` }, "400 malformed"],
+  ["for an unknown path", { path: "/raft/v1/" }, "400 malformed"],
+  ["with another method", { method: "PUT" }, "400 malformed"],
+  ["from an ID above 1000", { from: 1001 }, "400 malformed"],
+  ["without a cluster ID", { clusterId: "" }, "400 malformed"],
+  ["with an invalid nonce", { nonce: "x" }, "400 malformed"],
+  ["with a negative incarnation", { incarnation: -1 }, "400 malformed"],
+  ["from a peer that it has no capacity for", { from: UNWELCOME_ID }, "503 unavailable"],
+  ["of a newer protocol", { version: 2 }, "400 other_protocol"],
+  ["of an older protocol", { version: 0 }, "400 other_protocol"],
+];
+
+for (const [what, changes, outcome] of INVALID_REQUESTS) {
+  Deno.test(`PeerHandler refuses a stream request ${what}`, async () => {
+    const node = createNode();
+
+    const response = await send(node, await requestTo(node, changes));
+
+    assertEquals(await outcomeOf(response), outcome);
+    assertEquals(node.messages, []);
+  });
 }
-
-Deno.test("PeerHandler opens a stream for an authenticated peer, and rejects a replay", async () => {
-  const node = fixture();
-  const signedRequest = await requestTo(node);
-  const tag = node.authenticator.signRequest(signedRequest);
-
-  assertEquals(await send(node, signedRequest, tag), [200, null]);
-  assertEquals(await send(node, signedRequest, tag), [401, "stale_challenge"]);
-  assertEquals(node.opened, [1]);
-});
-
-Deno.test("PeerHandler rejects invalid stream requests with a reason", async (t) => {
-  const cases: [what: string, changes: Partial<SignedRequest>, status: number, reason: string][] = [
-    ["another cluster", { clusterId: "d" }, 403, "foreign_cluster"],
-    ["another node", { to: 3 }, 421, "wrong_node"],
-    ["its own id", { from: 2 }, 421, "wrong_node"],
-    ["no challenge", { challenge: "" }, 401, "stale_challenge"],
-    ["a path below the stream's", { path: `${STREAM_PATH}/side` }, 400, "malformed"],
-    ["an unknown path", { path: "/raft/v1/" }, 400, "malformed"],
-    ["another method", { method: "PUT" }, 400, "malformed"],
-    ["a node id beyond 1000", { from: 1001 }, 400, "malformed"],
-    ["no cluster", { clusterId: "" }, 400, "malformed"],
-    ["no nonce", { nonce: "x" }, 400, "malformed"],
-    ["an incarnation that is no number", { incarnation: -1 }, 400, "malformed"],
-    ["an unknown peer too many", { from: 999 }, 503, "unavailable"],
-    ["a newer protocol", { version: 2 }, 400, "other_protocol"],
-    ["an older protocol", { version: 0 }, 400, "other_protocol"],
-  ];
-  for (const [what, changes, status, reason] of cases) {
-    await t.step(what, async () => {
-      const node = fixture();
-      const signedRequest = await requestTo(node, changes);
-      const tag = node.authenticator.signRequest(signedRequest);
-
-      assertEquals(await send(node, signedRequest, tag), [status, reason]);
-      assertEquals(node.messages, []);
-    });
-  }
-});
 
 Deno.test("PeerHandler refuses a caller that does not know the secret", async () => {
-  const node = fixture();
-  const signedRequest = await requestTo(node);
-  const forged = authenticatorOf(new TextEncoder().encode("other")).signRequest(signedRequest);
+  const node = createNode();
+  const request = await requestTo(node);
+  const forgedTag = authenticatorOf(new TextEncoder().encode("other")).signRequest(request);
 
-  for (const tag of [forged, EMPTY_TAG]) {
-    assertEquals(await send(node, signedRequest, tag), [401, "wrong_secret"]);
-  }
-  assertEquals(node.opened, []);
+  const forged = await send(node, request, forgedTag);
+  const unsigned = await send(node, request, EMPTY_TAG);
+
+  assertEquals(await outcomeOf(forged), "401 wrong_secret");
+  assertEquals(await outcomeOf(unsigned), "401 wrong_secret");
+  assertEquals(node.streams, []);
 });
 
-Deno.test("PeerHandler rejects browser requests, even with DNS rebinding", async (t) => {
-  const cases: [what: string, host: string, headers: Record<string, string>, status: number][] = [
-    ["its name", "node2", {}, 204],
-    ["its name in capitals", "NODE2:7400", {}, 204],
-    ["an IPv4 address", "10.0.0.2:7400", {}, 204],
-    ["an IPv6 address", "[fd00::2]:7400", {}, 204],
-    ["a name of somebody else", "evil.example:7400", {}, 421],
-    ["a name that begins as an address", "10.0.0.2.evil.example", {}, 421],
-    ["a page of the same name", "node2", { origin: "http://node2" }, 400],
-    ["a page without a name", "10.0.0.2", { origin: "null" }, 400],
-  ];
-  for (const [what, host, headers, status] of cases) {
-    await t.step(what, async () => {
-      const request = new Request(`http://${host}${CHALLENGE_PATH}`, { headers });
-      const response = await fixture().handler(request, LOCAL_CLIENT);
+async function fetchChallenge(host: string, headers: HeadersInit = {}): Promise<Response> {
+  const request = new Request(`http://${host}${CHALLENGE_PATH}`, { headers });
+  const response = await createNode().handler(request, LOCAL_CLIENT);
+  await response.body?.cancel();
+  return response;
+}
 
-      await response.body?.cancel();
+for (const host of ["node2", "NODE2:7400", "10.0.0.2:7400", "[fd00::2]:7400"]) {
+  Deno.test(`PeerHandler issues a challenge under its own name or an IP address: ${host}`, async () => {
+    const { status, headers } = await fetchChallenge(host);
 
-      assertEquals(response.status, status);
-      assertEquals(response.headers.has(CHALLENGE_HEADER), status === 204);
-    });
-  }
-});
+    assertEquals(status, 204);
+    assert(headers.has(CHALLENGE_HEADER));
+  });
+}
 
-Deno.test("PeerHandler accepts a message only from the sender that it names, and no other body", async (t) => {
-  const cases: [string, Uint8Array, number][] = [
-    ["a message of the caller", vote(1, 2), 200],
-    ["a message of another node", vote(3, 2), 400],
-    ["a message to another node", vote(1, 3), 400],
-    ["a ping", encodeFrame({ kind: "ping", sentAtUs: 1 }).slice(FRAME_HEADER_BYTES), 400],
-    ["noise", Uint8Array.of(99, 1, 2), 400],
-    ["nothing", new Uint8Array(0), 400],
-    ["too much", new Uint8Array(1001), 400],
-  ];
-  for (const [what, body, status] of cases) {
-    await t.step(what, async () => {
-      const node = fixture();
-      const fields = { method: "POST", path: MESSAGE_PATH, body };
-      const signedRequest = await requestTo(node, fields);
-      const tag = node.authenticator.signRequest(signedRequest);
-      const [actualStatus] = await send(node, signedRequest, tag);
+for (const host of ["evil.example:7400", "10.0.0.2.evil.example"]) {
+  Deno.test(`PeerHandler refuses a foreign host name, as in DNS rebinding: ${host}`, async () => {
+    const { status, headers } = await fetchChallenge(host);
 
-      assertEquals(actualStatus, status);
-      assertEquals(node.messages.length, status === 200 ? 1 : 0);
-    });
-  }
-});
+    assertEquals(status, 421);
+    assertEquals(headers.get(CHALLENGE_HEADER), null);
+  });
+}
 
-Deno.test("PeerHandler times out a hanging body, and limits concurrent requests", async () => {
-  const node = fixture();
-  const signedRequest = await requestTo(node, { method: "POST", path: MESSAGE_PATH });
-  const hanging = (): Promise<Response> => {
-    const request = new Request(`http://node2${MESSAGE_PATH}`, {
-      method: "POST",
-      headers: signedRequestHeaders(signedRequest, EMPTY_TAG),
-      body: new ReadableStream(),
-    });
-    return Promise.resolve(node.handler(request, LOCAL_CLIENT));
-  };
-  const responses = await Promise.all([hanging(), hanging(), hanging()]);
-  const statuses = responses.map((answer) => answer.status);
-  assertEquals(statuses, [400, 400, 503]);
+for (const { host, origin } of [{ host: "node2", origin: "http://node2" }, { host: "10.0.0.2", origin: "null" }]) {
+  Deno.test(`PeerHandler refuses a request from a browser: Origin ${origin}`, async () => {
+    const { status, headers } = await fetchChallenge(host, { origin });
 
-  for (const answer of responses) await answer.body?.cancel();
-  assert((await hanging().then((answer) => answer.status)) === 400);
-});
+    assertEquals(status, 400);
+    assertEquals(headers.get(CHALLENGE_HEADER), null);
+  });
+}
 
-Deno.test("PeerHandler serves a download to an authenticated peer, and authenticates itself", async () => {
-  const node = fixture();
-  const send = async (path: string, tag?: AuthProof): Promise<Response> => {
-    const signedRequest = await requestTo(node, { method: "POST", path });
-    const headers = signedRequestHeaders(signedRequest, tag ?? node.authenticator.signRequest(signedRequest));
-    const request = new Request(`http://node2${path}`, { method: "POST", headers });
-    const response = await node.handler(request, LOCAL_CLIENT);
-    const responder = { nodeId: 2, incarnation: 9, bootId: "b", content: null };
-    const answer = readProof(response.headers);
-    if (response.ok) {
-      assert(node.authenticator.verifyResponse(signedRequest, responder, answer));
-    }
-    return response;
-  };
+function vote({ from, to }: { from: number; to: number }): Message {
+  return sampleMessage(seededRandom(1), "vote", { from, to, maxDataBytes: 0 });
+}
 
-  assertEquals(await (await send(`${DOWNLOAD_PATH}much`)).text(), "abc");
-  const rejected = [
-    { path: `${DOWNLOAD_PATH}other`, tag: undefined, status: 503 },
-    { path: `${DOWNLOAD_PATH}much`, tag: EMPTY_TAG, status: 401 },
-  ];
-  for (const { path, tag, status } of rejected) {
-    const response = await send(path, tag);
-    await response.body?.cancel();
-    assertEquals(response.status, status);
-  }
-});
+/** A request's body is a frame without its length. */
+function bodyOf(frame: Frame): Uint8Array {
+  return encodeFrame(frame).slice(FRAME_HEADER_BYTES);
+}
 
-Deno.test("a 'removed' response carries no MAC of the secret, and its signature fits only that request", async () => {
-  const pair = createKeyPair();
-  const keys: MemberKeys = {
-    memberOf: () => null,
-    index: () => 10,
-    ownIndex: () => 10,
-    isCommitted: () => true,
-    sign: (data) => signWith([pair], data),
-    onUnknownPeer: () => {},
-  };
-  const rest = { ...LIMITS, secret: () => TEST_SECRET, clock: systemClock() };
-  const node = fixture(new Authenticator({ ...rest, keys }));
-  const signedRequest = await requestTo(node, { configurationIndex: 5 });
-  const { status, headers } = await node.handler(
-    new Request(`http://node2${signedRequest.path}`, { headers: signedRequestHeaders(signedRequest, EMPTY_TAG) }),
-    LOCAL_CLIENT,
+Deno.test("PeerHandler delivers a message from the caller", async () => {
+  const node = createNode();
+  const message = vote({ from: 1, to: 2 });
+
+  const response = await send(
+    node,
+    await requestTo(node, { method: "POST", path: MESSAGE_PATH, body: bodyOf(message) }),
   );
-  assertEquals([status, headers.get(REFUSAL_HEADER)], [410, "removed"]);
-  const tag = readProof(headers);
-  assertEquals(tag.mac, "");
 
-  // An attacker could lower a new member's configuration index from 50 to 5, and relay the response to it.
-  const listed = { incarnation: 9, key: pair.publicKey };
-  const member = new Authenticator({ ...rest, keys: { ...keys, memberOf: () => listed } });
-  const isVerified = (fields: SignedRequest): boolean =>
-    member.verifyResponse(fields, { nodeId: 2, incarnation: 9, bootId: "b", content: removedContent(fields) }, tag);
-  assertEquals(isVerified(signedRequest), true);
-  assertEquals(isVerified({ ...signedRequest, configurationIndex: 50 }), false);
+  assertEquals(await outcomeOf(response), "200");
+  assertEquals(node.messages, [message]);
+});
+
+const INVALID_BODIES: readonly [string, Uint8Array][] = [
+  ["a message from another node", bodyOf(vote({ from: 3, to: 2 }))],
+  ["a message to another node", bodyOf(vote({ from: 1, to: 3 }))],
+  ["a frame that is not a message", bodyOf({ kind: "ping", sentAtUs: 1 })],
+  ["garbage", Uint8Array.of(99, 1, 2)],
+  ["an empty body", new Uint8Array(0)],
+  ["a body over maxRequestBytes", new Uint8Array(LIMITS.maxRequestBytes + 1)],
+];
+
+for (const [what, body] of INVALID_BODIES) {
+  Deno.test(`PeerHandler does not deliver ${what}`, async () => {
+    const node = createNode();
+
+    const response = await send(node, await requestTo(node, { method: "POST", path: MESSAGE_PATH, body }));
+
+    await response.body?.cancel();
+    assertEquals(response.status, 400);
+    assertEquals(node.messages, []);
+  });
+}
+
+/** Posts a message whose body never ends, and returns the response's status. */
+async function sendHangingBody(node: TestNode): Promise<number> {
+  const method = "POST";
+  // The challenge is never checked. It comes from another handler, so that fetching it does not count as a request.
+  const headers = signedRequestHeaders(await requestTo(createNode(), { method, path: MESSAGE_PATH }), EMPTY_TAG);
+  const request = new Request(`http://node2${MESSAGE_PATH}`, { method, headers, body: new ReadableStream() });
+  const response = await node.handler(request, LOCAL_CLIENT);
+  await response.body?.cancel();
+  return response.status;
+}
+
+Deno.test("PeerHandler times out a body that never ends", async () => {
+  const status = await sendHangingBody(createNode());
+
+  assertEquals(status, 400);
+});
+
+Deno.test("PeerHandler refuses an address only while it has maxServedRequests in progress", async () => {
+  const node = createNode();
+
+  const statuses = await Promise.all([sendHangingBody(node), sendHangingBody(node), sendHangingBody(node)]);
+  const laterStatus = await sendHangingBody(node);
+
+  // 400 means that a request was served, until it timed out.
+  assertEquals(statuses, [400, 400, 503]);
+  assertEquals(laterStatus, 400);
 });
 
 Deno.test("PeerHandler serves a member while another address has exhausted its request limit", async () => {
-  const node = fixture();
-  const remote = { host: "10.9.9.9" };
-  const held = Array.from({ length: LIMITS.maxServedRequests }, () => {
-    const init = { method: "POST", body: new ReadableStream() };
-    return node.handler(new Request("http://node2/", init), remote);
+  const node = createNode();
+  const hanging = Array.from({ length: LIMITS.maxServedRequests }, () => {
+    const request = new Request("http://node2/", { method: "POST", body: new ReadableStream() });
+    return node.handler(request, { host: "10.9.9.9" });
   });
-  const signedRequest = await requestTo(node);
-  const answer = await send(node, signedRequest, node.authenticator.signRequest(signedRequest));
 
-  await Promise.all(held);
+  const response = await send(node, await requestTo(node));
 
-  assertEquals(answer, [200, null]);
+  assertEquals(await outcomeOf(response), "200");
+  await Promise.all(hanging);
 });
 
-for (const [what, later] of [["removed", null], ["replaced", { incarnation: 6, key: "k" }]] as const) {
-  Deno.test(`PeerHandler ends the open download of a member that is ${what}`, async () => {
-    let listed: ListedMember | null = { incarnation: 5, key: "k" };
-    const cancelled = Promise.withResolvers<void>();
-    const feed = new ReadableStream<Uint8Array<ArrayBuffer>>({
-      pull: (controller) => controller.enqueue(new Uint8Array(1)),
-      cancel: () => cancelled.resolve(),
-    });
-    const node = fixture(undefined, {
-      keys: { memberOf: () => listed, ownIndex: () => 1 },
-      onDownload: () => Promise.resolve(feed),
-    });
-    const [method, path] = ["POST", `${DOWNLOAD_PATH}backup`];
-    const signedRequest = await requestTo(node, { method, path });
-    const headers = signedRequestHeaders(signedRequest, node.authenticator.signRequest(signedRequest));
-    const request = new Request(`http://node2${path}`, { method, headers });
-    const reader = (await node.handler(request, LOCAL_CLIENT)).body?.getReader();
-    assert(reader);
-    assertEquals((await reader.read()).done, false);
+Deno.test("PeerHandler serves a download in a signed response", async () => {
+  const node = createNode();
+  const request = await downloadRequestTo(node, "letters");
 
-    listed = later;
+  const response = await send(node, request);
 
-    // The source also ends while nobody reads.
-    if (what === "replaced") await cancelled.promise;
-    await assertRejects(() => reader.read(), Error, "was removed");
-    await cancelled.promise;
-  });
+  assertEquals(await response.text(), "abc");
+  assert(node.authenticator.verifyResponse(request, RESPONDER, readProof(response.headers)));
+});
+
+Deno.test("PeerHandler refuses an unknown download", async () => {
+  const node = createNode();
+
+  const response = await send(node, await downloadRequestTo(node, "other"));
+
+  assertEquals(await outcomeOf(response), "503 unavailable");
+});
+
+Deno.test("PeerHandler refuses an unsigned request for a download", async () => {
+  const node = createNode();
+
+  const response = await send(node, await downloadRequestTo(node, "letters"), EMPTY_TAG);
+
+  assertEquals(await outcomeOf(response), "401 wrong_secret");
+});
+
+interface OpenDownload {
+  readonly reader: ReadableStreamDefaultReader<Uint8Array>;
+  /** Resolves when the handler cancels the download's source. */
+  readonly cancelled: Promise<void>;
+  /** Changes what node 2's configuration says about node 1. */
+  setMember(member: ListedMember | null): void;
 }
+
+/** Starts an endless download as a member, and reads its first chunk. */
+async function openDownload(): Promise<OpenDownload> {
+  let member: ListedMember | null = { incarnation: 5, key: "k" };
+  const cancelled = Promise.withResolvers<void>();
+  const source = new ReadableStream<Uint8Array<ArrayBuffer>>({
+    pull: (controller) => controller.enqueue(new Uint8Array(1)),
+    cancel: () => cancelled.resolve(),
+  });
+  const keys = { memberOf: () => member, ownIndex: () => 1 };
+  const node = createNode({ keys, onDownload: () => Promise.resolve(source) });
+  const response = await send(node, await downloadRequestTo(node, "backup"));
+  const reader = present(response.body, "a body").getReader();
+  assertEquals((await reader.read()).done, false);
+  return { reader, cancelled: cancelled.promise, setMember: (next) => member = next };
+}
+
+Deno.test("PeerHandler ends the download of a member that is removed", async () => {
+  const { reader, cancelled, setMember } = await openDownload();
+
+  setMember(null);
+
+  await assertRejects(() => reader.read(), Error, "was removed");
+  await cancelled;
+});
+
+Deno.test("PeerHandler ends the download of a member that is replaced, even while nothing is read", async () => {
+  const { reader, cancelled, setMember } = await openDownload();
+
+  setMember({ incarnation: 6, key: "k" });
+
+  await cancelled;
+  await assertRejects(() => reader.read(), Error, "was removed");
+});
+
+const NODE_2_KEY = createKeyPair();
+
+/** An authenticator that signs with node 2's key. Its configuration, at index 10, lists `member` under every ID. */
+function authenticatorListing(member: ListedMember | null): Authenticator {
+  const keys: MemberKeys = {
+    memberOf: () => member,
+    index: () => 10,
+    ownIndex: () => 10,
+    isCommitted: () => true,
+    sign: (data) => signWith([NODE_2_KEY], data),
+    onUnknownPeer: () => {},
+  };
+  return new Authenticator({ ...LIMITS, secret: () => TEST_SECRET, clock: systemClock(), keys });
+}
+
+Deno.test("PeerHandler's response to a removed member", async (t) => {
+  // The caller claims to be in the configuration at index 5. Node 2's is newer, and does not list it.
+  const node = createNode({ authenticator: authenticatorListing(null) });
+  const request = await requestTo(node, { configurationIndex: 5 });
+  const response = await send(node, request, EMPTY_TAG);
+  const tag = readProof(response.headers);
+
+  await t.step("says that it was removed", async () => {
+    assertEquals(await outcomeOf(response), "410 removed");
+  });
+
+  await t.step("carries no MAC of the secret, as the caller is not authenticated", () => {
+    assertEquals(tag.mac, "");
+  });
+
+  await t.step("is signed for the request's configuration index only", () => {
+    const caller = authenticatorListing({ incarnation: RESPONDER.incarnation, key: NODE_2_KEY.publicKey });
+    const isValidFor = (sent: SignedRequest): boolean =>
+      caller.verifyResponse(sent, { ...RESPONDER, content: removedContent(sent) }, tag);
+
+    assertEquals(isValidFor(request), true);
+    // An attacker could lower a new member's index from 50 to 5, and relay the response to it.
+    assertEquals(isValidFor({ ...request, configurationIndex: 50 }), false);
+  });
+});

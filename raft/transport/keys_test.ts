@@ -1,37 +1,47 @@
-// Authentication with member keys. Node 1 (incarnation 11, key ONE) calls node 2 (incarnation 22, key TWO).
+// Authentication with member keys, in which node 1 calls node 2. The Raft configuration lists each member's public key
+// and incarnation, which identifies its data directory. A listed member must sign with its key. The shared secret only
+// identifies a "newcomer", which may ask to join.
+//
+// A request states the index of the latest configuration that lists the caller, or 0 if none does. Unless a test says
+// otherwise, both nodes have a committed configuration at index 10 that lists them both.
 
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
 import { Authenticator, type SignedRequest } from "./auth.ts";
 import { createKeyPair, type KeyPair, type ListedMember, type MemberKeys, signWith } from "./member_keys.ts";
 
-const [ONE, TWO, OTHER] = [createKeyPair(), createKeyPair(), createKeyPair()];
-const listed = (incarnation: number, pair: KeyPair): ListedMember => ({ incarnation, key: pair.publicKey });
+const KEY_1 = createKeyPair();
+const KEY_2 = createKeyPair();
+const OTHER_KEY = createKeyPair();
+const MEMBERS = { 1: { incarnation: 11, key: KEY_1.publicKey }, 2: { incarnation: 22, key: KEY_2.publicKey } };
+const RESPONDER = { nodeId: 2, incarnation: 22, bootId: "b2", content: null };
 
-interface Endpoint {
-  readonly members: Readonly<Record<number, ListedMember>>;
-  readonly pairs?: readonly KeyPair[];
+interface NodeOptions {
+  /** The keys that the node signs with. It has two during a rotation. */
+  readonly keys?: readonly KeyPair[];
+  readonly secret?: string;
+  /** The node's latest configuration. */
+  readonly members?: Readonly<Record<number, ListedMember>>;
   readonly index?: number;
   readonly isCommitted?: boolean;
-  readonly secret?: string;
 }
 
-/** One node's authenticator, and how often it met an unknown peer. */
-function createEndpoint(
-  { members, pairs = [], index = 10, isCommitted = true, secret = "s" }: Endpoint,
-): { readonly auth: Authenticator; readonly unknownPeers: () => number } {
+/** One node's authenticator, and how often it has reported a peer that its configuration may be too old for. */
+function createNode(options: NodeOptions): { readonly auth: Authenticator; readonly unknownPeers: () => number } {
+  const { keys = [], secret = "s", index = 10, isCommitted = true } = options;
+  const members: NodeOptions["members"] = options.members ?? MEMBERS;
   let unknownPeers = 0;
-  const keys: MemberKeys = {
+  const memberKeys: MemberKeys = {
     memberOf: (id) => members[id] ?? null,
     index: () => index,
     ownIndex: () => index,
     isCommitted: () => isCommitted,
-    sign: (data) => signWith(pairs, data),
+    sign: (data) => signWith(keys, data),
     onUnknownPeer: () => unknownPeers += 1,
   };
   const auth = new Authenticator({
     secret: () => new TextEncoder().encode(secret),
-    keys,
+    keys: memberKeys,
     clock: systemClock(),
     challengeMs: 60_000,
     maxUsedChallenges: 10,
@@ -39,68 +49,14 @@ function createEndpoint(
   return { auth, unknownPeers: () => unknownPeers };
 }
 
-const BOTH = { 1: listed(11, ONE), 2: listed(22, TWO) };
-
-/** Node 1 calls node 2, which lists it as a member unless `server` overrides that. */
-const CASES: readonly [
-  what: string,
-  caller: Omit<Endpoint, "members">,
-  server: Partial<Endpoint>,
-  claim: Partial<SignedRequest>,
-  want: string,
-][] = [
-  ["a member", { pairs: [ONE] }, {}, {}, "member"],
-  ["a member with another secret", { pairs: [ONE], secret: "x" }, {}, {}, "member"],
-  ["a member that has a new key", { pairs: [OTHER, ONE] }, {}, {}, "member"],
-  ["somebody with the secret, as a member", {}, {}, {}, "wrong_key"],
-  ["a member as another one", { pairs: [OTHER] }, {}, {}, "wrong_key"],
-  [
-    "somebody with the secret, as a member whose key is no key,",
-    {},
-    { members: { 1: { incarnation: 11, key: "" } } },
-    { configurationIndex: 0 },
-    "wrong_key",
-  ],
-  ["a removed node", { pairs: [ONE] }, { members: {} }, {}, "removed"],
-  ["a removed node's former directory", { pairs: [ONE] }, { members: { 1: listed(12, OTHER) } }, {}, "removed"],
-  [
-    "a node whose removal is not committed",
-    { pairs: [ONE] },
-    { members: {}, isCommitted: false },
-    {},
-    "unknown_member",
-  ],
-  ["a member that was added meanwhile", { pairs: [ONE] }, { members: {}, index: 9 }, {}, "unknown_member"],
-  ["a member, where no member is known yet,", { pairs: [ONE] }, { members: {}, index: 0 }, {}, "newcomer"],
-  ["a newcomer", { pairs: [ONE] }, { members: {} }, { configurationIndex: 0 }, "newcomer"],
-  [
-    "a member that lost its disk",
-    { pairs: [OTHER] },
-    {},
-    { incarnation: 12, configurationIndex: 0 },
-    "newcomer",
-  ],
-  ["an unknown peer", { secret: "x" }, { members: {} }, { configurationIndex: 0 }, "wrong_secret"],
-];
-
-for (const [what, caller, server, changes, want] of CASES) {
-  Deno.test(`verifyRequest() classifies ${what} as ${want}`, () => {
-    const node1 = createEndpoint({ members: BOTH, ...caller });
-    const node2 = createEndpoint({ members: BOTH, pairs: [TWO], ...server });
-    const signedRequest = requestFor(node2.auth, changes);
-
-    assertEquals(node2.auth.verifyRequest(signedRequest, node1.auth.signRequest(signedRequest)), want);
-    assertEquals(node2.unknownPeers(), want === "unknown_member" ? 1 : 0);
-  });
-}
-
+/** Node 1's request, with a challenge from `server`. */
 function requestFor(server: Authenticator, changes: Partial<SignedRequest> = {}): SignedRequest {
   return {
     method: "GET",
     path: "/raft/v1/stream",
     clusterId: "c",
     from: 1,
-    incarnation: 11,
+    incarnation: MEMBERS[1].incarnation,
     bootId: "b1",
     to: 2,
     nonce: "n1",
@@ -112,45 +68,134 @@ function requestFor(server: Authenticator, changes: Partial<SignedRequest> = {})
   };
 }
 
-Deno.test("verifyRequest() rejects a signed request whose version or configuration index was altered", () => {
-  const node1 = createEndpoint({ members: BOTH, pairs: [ONE] });
-  const node2 = createEndpoint({ members: BOTH, pairs: [TWO] });
-  const signedRequest = requestFor(node2.auth);
-  const tag = node1.auth.signRequest(signedRequest);
+interface RequestCase {
+  readonly name: string;
+  /** How node 1 differs from a member that signs with its key. */
+  readonly caller?: NodeOptions;
+  readonly server?: NodeOptions;
+  readonly request?: Partial<SignedRequest>;
+  readonly verdict: string;
+  readonly unknownPeers?: number;
+}
 
-  for (const change of [{ version: 1 }, { configurationIndex: 9 }]) {
-    assertEquals(node2.auth.verifyRequest({ ...signedRequest, ...change }, tag), "wrong_key");
-  }
+const REQUEST_CASES: readonly RequestCase[] = [
+  { name: "accepts a member's key", verdict: "member" },
+  { name: "ignores a member's secret", caller: { secret: "x" }, verdict: "member" },
+  { name: "accepts a member that also has a newer key", caller: { keys: [OTHER_KEY, KEY_1] }, verdict: "member" },
+  { name: "refuses a member's ID with only the secret", caller: { keys: [] }, verdict: "wrong_key" },
+  { name: "refuses a member's ID with another key", caller: { keys: [OTHER_KEY] }, verdict: "wrong_key" },
+  {
+    name: "does not fall back to the secret for a member whose listed key is invalid",
+    caller: { keys: [] },
+    server: { members: { 1: { incarnation: 11, key: "" } } },
+    request: { configurationIndex: 0 },
+    verdict: "wrong_key",
+  },
+  { name: "recognizes a member that is no longer listed as removed", server: { members: {} }, verdict: "removed" },
+  {
+    name: "recognizes a member that a later incarnation has replaced as removed",
+    server: { members: { 1: { incarnation: 12, key: OTHER_KEY.publicKey } } },
+    verdict: "removed",
+  },
+  {
+    name: "does not call a member removed before the removal is committed",
+    server: { members: {}, isCommitted: false },
+    verdict: "unknown_member",
+    unknownPeers: 1,
+  },
+  {
+    name: "does not call a member removed if its configuration is newer than the server's",
+    server: { members: {}, index: 9 },
+    verdict: "unknown_member",
+    unknownPeers: 1,
+  },
+  {
+    name: "takes a member for a newcomer while the server has no configuration",
+    server: { members: {}, index: 0 },
+    verdict: "newcomer",
+  },
+  {
+    name: "accepts a newcomer that knows the secret",
+    server: { members: {} },
+    request: { configurationIndex: 0 },
+    verdict: "newcomer",
+  },
+  {
+    name: "takes a member that lost its disk for a newcomer",
+    caller: { keys: [OTHER_KEY] },
+    request: { incarnation: 12, configurationIndex: 0 },
+    verdict: "newcomer",
+  },
+  {
+    name: "refuses a newcomer with another secret",
+    caller: { keys: [], secret: "x" },
+    server: { members: {} },
+    request: { configurationIndex: 0 },
+    verdict: "wrong_secret",
+  },
+];
+
+for (const { name, verdict, unknownPeers = 0, ...setup } of REQUEST_CASES) {
+  Deno.test(`verifyRequest() ${name}`, () => {
+    const caller = createNode({ keys: [KEY_1], ...setup.caller });
+    const server = createNode({ keys: [KEY_2], ...setup.server });
+    const request = requestFor(server.auth, setup.request);
+
+    const actual = server.auth.verifyRequest(request, caller.auth.signRequest(request));
+
+    assertEquals(actual, verdict);
+    assertEquals(server.unknownPeers(), unknownPeers);
+  });
+}
+
+Deno.test("verifyRequest() refuses a member's request that was altered after signing", () => {
+  const caller = createNode({ keys: [KEY_1] });
+  const server = createNode({ keys: [KEY_2] });
+  const request = requestFor(server.auth);
+  const tag = caller.auth.signRequest(request);
+
+  assertEquals(server.auth.verifyRequest({ ...request, version: 1 }, tag), "wrong_key");
+  assertEquals(server.auth.verifyRequest({ ...request, configurationIndex: 9 }, tag), "wrong_key");
 });
 
-Deno.test("verifyResponse() accepts a member's key, even if it has a newer one, and never the secret alone", () => {
-  const node1 = createEndpoint({ members: BOTH, pairs: [ONE] });
-  const responders: [responder: Endpoint, incarnation: number, isAccepted: boolean][] = [
-    [{ members: BOTH, pairs: [TWO] }, 22, true],
-    [{ members: BOTH, pairs: [OTHER, TWO] }, 22, true],
-    [{ members: BOTH, pairs: [OTHER] }, 22, false],
-    [{ members: BOTH, pairs: [TWO] }, 23, false],
-    [{ members: BOTH }, 22, false],
-  ];
+/** Lets node 2 sign a response with these keys, and returns whether the caller accepts it. */
+function acceptsResponse(caller: Authenticator, keys: readonly KeyPair[], responder = RESPONDER): boolean {
+  const server = createNode({ keys }).auth;
+  const request = requestFor(server);
+  return caller.verifyResponse(request, responder, server.signResponse(request, responder));
+}
 
-  for (const [endpoint, incarnation, want] of responders) {
-    const { auth } = createEndpoint(endpoint);
-    const signedRequest = requestFor(auth);
-    const responder = { nodeId: 2, incarnation, bootId: "b2", content: null };
-    const tag = auth.signResponse(signedRequest, responder);
+for (
+  const { name, keys } of [
+    { name: "a member's key", keys: [KEY_2] },
+    { name: "a member that also has a newer key", keys: [OTHER_KEY, KEY_2] },
+  ]
+) {
+  Deno.test(`verifyResponse() accepts ${name}`, () => {
+    const caller = createNode({ keys: [KEY_1] });
 
-    assertEquals(node1.auth.verifyResponse(signedRequest, responder, tag), want);
-  }
+    assertEquals(acceptsResponse(caller.auth, keys), true);
+    assertEquals(caller.unknownPeers(), 0);
+  });
+}
 
-  assertEquals(node1.unknownPeers(), 3);
-});
+for (
+  const { name, keys, responder } of [
+    { name: "another key", keys: [OTHER_KEY] },
+    { name: "another incarnation", keys: [KEY_2], responder: { ...RESPONDER, incarnation: 23 } },
+    { name: "only the secret", keys: [] },
+  ]
+) {
+  Deno.test(`verifyResponse() treats a member with ${name} as an unknown peer`, () => {
+    const caller = createNode({ keys: [KEY_1] });
+
+    assertEquals(acceptsResponse(caller.auth, keys, responder), false);
+    assertEquals(caller.unknownPeers(), 1);
+  });
+}
 
 Deno.test("verifyResponse() falls back to the secret on a node that knows no members yet", () => {
-  const newcomer = createEndpoint({ members: {}, pairs: [ONE] });
-  const { auth } = createEndpoint({ members: BOTH, pairs: [TWO] });
-  const signedRequest = requestFor(auth);
-  const responder = { nodeId: 2, incarnation: 22, bootId: "b2", content: null };
-  const tag = auth.signResponse(signedRequest, responder);
+  const newcomer = createNode({ members: {}, keys: [KEY_1] });
 
-  assert(newcomer.auth.verifyResponse(signedRequest, responder, tag));
+  assertEquals(acceptsResponse(newcomer.auth, [KEY_2]), true);
 });

@@ -1,3 +1,6 @@
+// The queue of frames for one peer, which reads them from a stream. Votes, heartbeats and pings are "urgent" and go
+// first. Appends and their responses are "ordered". Each call of `tick(nowMs)` counts as one `pingIntervalMs`.
+
 import { assertEquals } from "@std/assert";
 import { setImmediate } from "node:timers/promises";
 import { seededRandom } from "../../base/mod.ts";
@@ -17,10 +20,15 @@ function several(count: number, kind: Message["kind"]): Message[] {
   return Array.from({ length: count }, () => message(kind));
 }
 
-/** An outbox with a stream, and a function that reads one write. It returns null at the end. */
-function open(
-  limits: Partial<HttpTransportLimits> = {},
-): { readonly outbox: PeerOutbox; readonly read: () => Promise<Frame[] | null>; readonly cancel: () => Promise<void> } {
+interface OpenOutbox {
+  readonly outbox: PeerOutbox;
+  /** Reads the frames of one write, or null at the end of the stream. */
+  read(): Promise<Frame[] | null>;
+  /** Closes the stream from the reader's end. */
+  cancel(): Promise<void>;
+}
+
+function open(limits: Partial<HttpTransportLimits> = {}): OpenOutbox {
   const outbox = new PeerOutbox({ ...DEFAULT_LIMITS, ...limits });
   const reader = outbox.open().getReader();
   const decoder = new FrameDecoder(10_000);
@@ -31,22 +39,29 @@ function open(
   };
 }
 
-Deno.test("Outbox writes the frames of one turn at once, votes and heartbeats before appends", async () => {
+Deno.test("PeerOutbox gives a waiting reader one write, with the urgent frames first", async () => {
   const { outbox, read } = open();
   const ordered = [message("append"), message("append_response")];
   const urgent = [message("heartbeat"), message("vote")];
-  const next = read();
+  const reading = read();
+  await Promise.resolve(); // The stream passes the read on to the outbox.
 
-  await Promise.resolve();
   for (const frame of [...ordered, ...urgent]) outbox.send(frame);
-  assertEquals(await next, [...urgent, ...ordered]);
-  assertEquals([outbox.length, outbox.orderedBytes], [0, 0]);
+
+  assertEquals(await reading, [...urgent, ...ordered]);
+  assertEquals(outbox.length, 0);
+  assertEquals(outbox.orderedBytes, 0);
+});
+
+Deno.test("PeerOutbox ends its stream when it is closed", async () => {
+  const { outbox, read } = open();
 
   outbox.close();
+
   assertEquals(await read(), null);
 });
 
-Deno.test("Outbox takes nothing from its queue before the reader asks", async () => {
+Deno.test("PeerOutbox takes nothing from its queue before the reader asks", async () => {
   const { outbox } = open();
 
   outbox.send(message("append"));
@@ -55,94 +70,137 @@ Deno.test("Outbox takes nothing from its queue before the reader asks", async ()
   assertEquals(outbox.length, 1);
 });
 
-Deno.test("Outbox drops the new frame when the ordered queue is full", async () => {
-  const frames = several(5, "append");
-  const kept = frames.slice(0, 3);
-  for (const limits of [{ maxQueueMessages: 3 }, { maxQueueBytes: encodeFrames(kept).length }]) {
-    const { outbox, read } = open(limits);
-    for (const frame of frames) outbox.send(frame);
-    assertEquals([await read(), outbox.dropped], [kept, 2]);
-  }
+Deno.test("PeerOutbox drops new ordered frames beyond maxQueueMessages", async () => {
+  const kept = several(3, "append");
+  const excess = several(2, "append");
+  const { outbox, read } = open({ maxQueueMessages: kept.length });
+
+  for (const frame of [...kept, ...excess]) outbox.send(frame);
+
+  assertEquals(await read(), kept);
+  assertEquals(outbox.dropped, excess.length);
 });
 
-Deno.test("Outbox drops the oldest frame when the urgent queue is full", async () => {
-  const { outbox, read } = open({ maxUrgentMessages: 2 });
-  const frames = several(5, "heartbeat");
+Deno.test("PeerOutbox drops new ordered frames beyond maxQueueBytes", async () => {
+  const kept = several(3, "append");
+  const excess = several(2, "append");
+  const { outbox, read } = open({ maxQueueBytes: encodeFrames(kept).length });
 
-  for (const frame of frames) outbox.send(frame);
+  for (const frame of [...kept, ...excess]) outbox.send(frame);
 
-  assertEquals([await read(), outbox.dropped], [frames.slice(3), 3]);
+  assertEquals(await read(), kept);
+  assertEquals(outbox.dropped, excess.length);
 });
 
-Deno.test("Outbox ends a write at its size limit, after at least one frame", async () => {
+Deno.test("PeerOutbox drops the oldest urgent frames beyond maxUrgentMessages", async () => {
+  const oldest = several(3, "heartbeat");
+  const newest = several(2, "heartbeat");
+  const { outbox, read } = open({ maxUrgentMessages: newest.length });
+
+  for (const frame of [...oldest, ...newest]) outbox.send(frame);
+
+  assertEquals(await read(), newest);
+  assertEquals(outbox.dropped, oldest.length);
+});
+
+Deno.test("PeerOutbox ends a write at its size limit, after at least one frame", async () => {
   const { outbox, read } = open({ maxChunkBytes: 1 });
-  const frames = several(3, "append");
+  const [first, second, third] = [message("append"), message("append"), message("append")];
 
-  for (const frame of frames) outbox.send(frame);
+  for (const frame of [first, second, third]) outbox.send(frame);
 
-  assertEquals(await read(), frames.slice(0, 1));
-  assertEquals(await read(), frames.slice(1, 2));
-  assertEquals(outbox.orderedBytes, encodeFrames(frames.slice(2)).length);
+  assertEquals(await read(), [first]);
+  assertEquals(await read(), [second]);
+  assertEquals(outbox.orderedBytes, encodeFrames([third]).length);
 });
 
-Deno.test("Outbox drops queued frames when either end closes, and does not count pings as dropped", async () => {
-  for (const end of ["reader", "writer"]) {
-    const { outbox, cancel } = open();
-
+for (
+  const [event, close] of [
+    ["the reader cancels", ({ cancel }: OpenOutbox) => cancel()],
+    ["it is closed", ({ outbox }: OpenOutbox) => outbox.close()],
+  ] as const
+) {
+  Deno.test(`PeerOutbox drops its queue when ${event}`, async () => {
+    const opened = open();
+    const { outbox } = opened;
     outbox.send(message("append"));
     outbox.send(message("vote"));
     outbox.send({ kind: "ping", sentAtUs: 1 });
-    if (end === "reader") await cancel();
-    else outbox.close();
 
-    assertEquals([outbox.isOpen, outbox.length, outbox.orderedBytes, outbox.dropped], [false, 0, 0, 2]);
+    await close(opened);
+
+    assertEquals(outbox.isOpen, false);
+    assertEquals(outbox.length, 0);
+    assertEquals(outbox.orderedBytes, 0);
+    assertEquals(outbox.dropped, 2, "a ping does not count");
+    // Closing it again is harmless.
     outbox.close();
-  }
-});
+  });
+}
 
-Deno.test("Outbox tolerates a reader that cancels between a send and its write", async () => {
+Deno.test("PeerOutbox tolerates a reader that cancels between a send and its write", async () => {
   const { outbox, read, cancel } = open();
-  const next = read();
+  const reading = read();
+  await Promise.resolve(); // The stream passes the read on to the outbox.
 
-  await Promise.resolve();
   outbox.send(message("append"));
   await cancel();
 
-  assertEquals([await next, outbox.dropped], [null, 1]);
+  assertEquals(await reading, null);
+  assertEquals(outbox.dropped, 1);
 });
 
-Deno.test("Outbox ends a stream that is replaced, and keeps the new one", async () => {
-  const { outbox, read, cancel } = open();
-  outbox.open();
-  assertEquals(await read(), null);
+Deno.test("PeerOutbox ends a stream when a new one is opened", async () => {
+  const { outbox, read: readOld } = open();
 
-  await cancel();
+  outbox.open();
+
+  assertEquals(await readOld(), null);
+});
+
+Deno.test("PeerOutbox keeps the new stream when the reader of the old one cancels", async () => {
+  const { outbox, cancel: cancelOld } = open();
+  outbox.open();
+
+  await cancelOld();
+
   assertEquals(outbox.isOpen, true);
 });
 
-Deno.test("Outbox pings an idle stream, and closes it when nothing is read", async () => {
-  const { outbox, read } = open({ pingIntervalMs: 10, silenceMs: 20, stallMs: 20 });
-  outbox.tick(1.5);
-  assertEquals(await read(), [{ kind: "ping", sentAtUs: 1500 }]);
-
-  const states = [2, 3, 4, 5].map((nowMs) => {
-    outbox.tick(nowMs);
-    return outbox.isOpen;
-  });
-  assertEquals(states, [true, true, true, false]);
-});
-
-Deno.test("Outbox sends a keep-alive only after half of the peer's timeout without a frame", async () => {
+Deno.test("PeerOutbox pings a new stream with the time in microseconds", async () => {
   const { outbox, read } = open();
 
+  outbox.tick(1.5);
+
+  assertEquals(await read(), [{ kind: "ping", sentAtUs: 1500 }]);
+});
+
+Deno.test("PeerOutbox closes a stream whose frames are not read for more than stallMs", async () => {
+  const { outbox, read } = open({ pingIntervalMs: 10, silenceMs: 20, stallMs: 20 });
   outbox.tick(0);
   await read();
+
+  outbox.tick(10); // Queues a ping that is never read.
+  outbox.tick(20);
+  outbox.tick(30);
+  assertEquals(outbox.isOpen, true);
+
+  outbox.tick(40);
+  assertEquals(outbox.isOpen, false);
+});
+
+Deno.test("PeerOutbox sends a keep-alive only after half of silenceMs without a frame", async () => {
+  const { outbox, read } = open({ pingIntervalMs: 250, silenceMs: 1000 });
+  outbox.tick(0);
+  await read(); // The new stream's ping.
   outbox.send(message("heartbeat"));
   await read();
-  const queued = [250, 500, 750].map((nowMs) => {
-    outbox.tick(nowMs);
-    return outbox.length;
-  });
 
-  assertEquals(queued, [0, 0, 1]);
+  // The first tick does not count, as the frame may have been written just before it.
+  outbox.tick(250);
+  outbox.tick(500);
+  assertEquals(outbox.length, 0);
+
+  outbox.tick(750);
+  assertEquals(outbox.length, 1);
 });
