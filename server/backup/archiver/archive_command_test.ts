@@ -1,5 +1,10 @@
 // After a failover, the new primary hands PostgreSQL's archive_command the WAL that former primaries did not archive,
 // by marking it `.ready`. These tests use a real pg_wal directory, and play the part of PostgreSQL's archiver.
+//
+// The feeder works in rounds. The "progress" is the oldest segment that is not archived, which the primary records in
+// the replicated state for its successor. Segments that pg_wal lacks come from the "backlog", the WAL that
+// members keep.
+
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { formatLsn, listNames } from "../../../base/mod.ts";
@@ -15,36 +20,46 @@ import { ArchiveCommandFeeder } from "./archive_command.ts";
 
 const SEGMENT_BYTES = 16 * 1024 ** 2;
 const CURRENT_SEGMENT = 42;
+const CURRENT_TIMELINE = 5;
+const BACKLOG_SEGMENTS = 20;
+const MINUTE_MS = 60_000;
 /** A primary on timeline 5. Timeline 3 forked in segment 38, and 5 in segment 40. Timeline 4 has no WAL. */
 const INSTANCE: ServingInstance = {
   role: "primary",
   epoch: 3,
   systemId: "7",
   segmentBytes: SEGMENT_BYTES,
-  history: [{ timeline: 2, beginLsn: 0 }, { timeline: 3, beginLsn: 38.5 * SEGMENT_BYTES }, {
-    timeline: 5,
-    beginLsn: 40.5 * SEGMENT_BYTES,
-  }],
+  history: [
+    { timeline: 2, beginLsn: 0 },
+    { timeline: 3, beginLsn: 38.5 * SEGMENT_BYTES },
+    { timeline: 5, beginLsn: 40.5 * SEGMENT_BYTES },
+  ],
 };
-const wal = (timeline: number, segment: number): string => walSegmentName(timeline, segment, SEGMENT_BYTES);
-const progressAt = (timeline: number, segment: number): CommandProgress => ({
-  systemId: "7",
-  timeline,
-  lsn: segment * SEGMENT_BYTES,
-});
+
+function wal(timeline: number, segment: number): string {
+  return walSegmentName(timeline, segment, SEGMENT_BYTES);
+}
+
+/** The progress at a segment, as recorded by the primary of a timeline. */
+function progressAt(segment: number, { timeline = CURRENT_TIMELINE } = {}): CommandProgress {
+  return { systemId: INSTANCE.systemId, timeline, lsn: segment * SEGMENT_BYTES };
+}
 
 interface FakeState {
-  /** How far archive_command has got, according to the replicated state. */
+  /** The recorded progress of archive_command. */
   command: CommandProgress | null;
+  /** PostgreSQL's archive_mode. */
   mode: string;
   /** The segments that no member has. */
   readonly missing: Set<string>;
+  /** The row of pg_stat_archiver. */
   readonly stats: { archived: number; failed: number; lastFailed: string };
   readonly clock: ManualClock;
 }
 
 interface Primary extends AsyncDisposable {
   readonly state: FakeState;
+  /** The path of a file in pg_wal. */
   path(name: string): string;
   /** Runs a round, and returns the files that are then ready. */
   round(): Promise<string[]>;
@@ -53,6 +68,7 @@ interface Primary extends AsyncDisposable {
   failToArchive(name: string): void;
 }
 
+/** A primary whose PostgreSQL and replicated state are backed by `state`. One row answers all of its queries. */
 async function memberIn(dataDir: string, state: FakeState): Promise<BackupMember> {
   const { local, sql } = await idleNode([`--postgresql-data-dir=${dataDir}`]);
   Object.assign(local, { clock: state.clock });
@@ -71,13 +87,14 @@ async function memberIn(dataDir: string, state: FakeState): Promise<BackupMember
   });
 }
 
+/** A newly promoted primary that finds this progress recorded. In the backlog, a segment's content is its name. */
 async function newPrimary(command: FakeState["command"]): Promise<Primary> {
   const root = await Deno.makeTempDir();
   const path = (name: string): string => join(root, "pg_wal", name);
   const status = (name: string): string => path(`archive_status/${name}`);
   await Deno.mkdir(status(""), { recursive: true });
-  for (const number of [3, 4, 5]) {
-    await Deno.writeTextFile(path(historyFileName(number)), "");
+  for (const timeline of [3, 4, 5]) {
+    await Deno.writeTextFile(path(historyFileName(timeline)), "");
   }
   const stats = { archived: 0, failed: 0, lastFailed: "" };
   const state: FakeState = { command, mode: "on", missing: new Set(), stats, clock: manualClock() };
@@ -86,7 +103,7 @@ async function newPrimary(command: FakeState["command"]): Promise<Primary> {
     return Promise.resolve(state.missing.has(name) ? null : new TextEncoder().encode(name));
   };
   const archiveCommand = new ArchiveCommandFeeder(await memberIn(root, state), { read }, {
-    limitBytes: 20 * SEGMENT_BYTES,
+    limitBytes: BACKLOG_SEGMENTS * SEGMENT_BYTES,
   });
   return {
     state,
@@ -114,124 +131,189 @@ async function newPrimary(command: FakeState["command"]): Promise<Primary> {
   };
 }
 
+/** What former primaries wrote after timeline 2. Segment 40 was completed on the current timeline. */
 const SINCE_FORK = [historyFileName(3), wal(3, 38), wal(3, 39), historyFileName(4)];
 
-for (
-  const [title, command, expectedReady] of [
-    ["the WAL that two former primaries did not archive", progressAt(2, 37), [wal(2, 37), ...SINCE_FORK]],
-    ["all WAL since the fork, if the old timeline was archived beyond it", progressAt(2, 41), SINCE_FORK],
-    ["nothing that is archived", progressAt(5, 41), []],
-    ["nothing of another database", { ...progressAt(2, 37), systemId: "8" }, []],
-    ["nothing from before archiving began", null, []],
-  ] as const
-) {
-  Deno.test(`archive_command is handed ${title}`, async () => {
-    await using primary = await newPrimary(command);
-    assertEquals(await primary.round(), [...expectedReady]);
+const HANDOVERS = [
+  {
+    name: "the WAL that two former primaries did not archive",
+    progress: progressAt(37, { timeline: 2 }),
+    ready: [wal(2, 37), ...SINCE_FORK],
+  },
+  {
+    name: "all WAL since the fork, if the old timeline was archived beyond it",
+    progress: progressAt(41, { timeline: 2 }),
+    ready: SINCE_FORK,
+  },
+  { name: "nothing that is archived", progress: progressAt(41), ready: [] },
+  { name: "nothing of another database", progress: { ...progressAt(37, { timeline: 2 }), systemId: "8" }, ready: [] },
+  { name: "nothing from before archiving began", progress: null, ready: [] },
+];
 
-    await primary.archive(...expectedReady);
+for (const { name, progress, ready } of HANDOVERS) {
+  Deno.test(`to catch up, archive_command is handed ${name}`, async () => {
+    await using primary = await newPrimary(progress);
+
+    assertEquals(await primary.round(), ready);
+    await primary.archive(...ready);
+
     assertEquals(await primary.round(), []);
-    assertEquals(primary.state.command, progressAt(5, CURRENT_SEGMENT));
+    assertEquals(primary.state.command, progressAt(CURRENT_SEGMENT));
   });
 }
 
-Deno.test("the recorded progress stays at the oldest file that is not archived", async () => {
-  await using primary = await newPrimary(progressAt(5, 38));
-  await primary.markReady(wal(5, 41));
+Deno.test("a segment that pg_wal lacks is copied from the backlog", async () => {
+  await using primary = await newPrimary(progressAt(38));
+
   await primary.round();
 
   assertEquals(await Deno.readTextFile(primary.path(wal(3, 38))), wal(3, 38));
-  for (const [name, segment] of [[wal(3, 39), 38], [wal(3, 38), 41], [wal(5, 41), CURRENT_SEGMENT]] as const) {
-    await primary.archive(name);
-    await primary.round();
-    assertEquals(primary.state.command, progressAt(5, segment));
-  }
 });
 
-Deno.test("a long backlog is copied into pg_wal in batches", async () => {
-  await using primary = await newPrimary(progressAt(5, 1));
-  for (const count of [16, 16, 7, 0]) {
+Deno.test("the recorded progress stays at the oldest file that is not archived", async () => {
+  await using primary = await newPrimary(progressAt(38));
+  await primary.markReady(wal(5, 41));
+  await primary.round();
+
+  await primary.archive(wal(3, 39));
+  await primary.round();
+  assertEquals(primary.state.command, progressAt(38));
+
+  await primary.archive(wal(3, 38));
+  await primary.round();
+  assertEquals(primary.state.command, progressAt(41));
+
+  await primary.archive(wal(5, 41));
+  await primary.round();
+  assertEquals(primary.state.command, progressAt(CURRENT_SEGMENT));
+});
+
+Deno.test("at most 16 files are ready at a time", async () => {
+  // Segments 1 to 39 are not archived.
+  await using primary = await newPrimary(progressAt(1));
+  const batchSizes: number[] = [];
+
+  for (let batch = 0; batch < 4; batch++) {
     await primary.round();
+    // A second round must not add to a full batch.
     const ready = await primary.round();
-    assertEquals(ready.length, count);
+    batchSizes.push(ready.length);
     await primary.archive(...ready);
   }
+
+  assertEquals(batchSizes, [16, 16, 7, 0]);
 });
 
-Deno.test("a failing file is retried indefinitely while archive_command archives nothing", async () => {
-  await using primary = await newPrimary(progressAt(5, 39));
+/** Lets archive_command fail on the only ready file, and asserts that it is withdrawn so as not to block others. */
+async function failOnce(primary: Primary, name: string): Promise<void> {
+  assertEquals(await primary.round(), [name]);
+  primary.failToArchive(name);
+  assertEquals(await primary.round(), []);
+}
+
+Deno.test("a failing file is retried every minute while archive_command archives nothing", async () => {
+  await using primary = await newPrimary(progressAt(39));
 
   for (let minute = 0; minute < 10; minute++) {
-    assertEquals(await primary.round(), [wal(3, 39)]);
-    primary.failToArchive(wal(3, 39));
-    assertEquals(await primary.round(), []);
-    primary.state.clock.pass(60_000);
+    await failOnce(primary, wal(3, 39));
+    primary.state.clock.pass(MINUTE_MS);
   }
-  assertEquals(primary.state.command, progressAt(5, 39));
+
+  assertEquals(primary.state.command, progressAt(39));
 });
 
-Deno.test("a failing file is skipped once archive_command keeps succeeding for others", async () => {
-  await using primary = await newPrimary(progressAt(5, 39));
-  for (const segment of [39, 39, 39, CURRENT_SEGMENT]) {
-    assertEquals(await primary.round(), [wal(3, 39)]);
-    primary.failToArchive(wal(3, 39));
-    assertEquals(await primary.round(), []);
-    assertEquals(primary.state.command, progressAt(5, segment));
+Deno.test("a failing file is skipped after three retries while archive_command archives others", async () => {
+  await using primary = await newPrimary(progressAt(39));
+  await failOnce(primary, wal(3, 39));
+
+  for (let retry = 1; retry <= 3; retry++) {
+    assertEquals(primary.state.command, progressAt(39));
     primary.state.stats.archived += 1;
+    await failOnce(primary, wal(3, 39));
   }
+
+  assertEquals(primary.state.command, progressAt(CURRENT_SEGMENT));
+});
+
+Deno.test("a failing segment stays ready if the backlog might drop it before a retry", async () => {
+  // Segment 30 is in the older half of the backlog. Its .ready file keeps it in pg_wal.
+  await using primary = await newPrimary(progressAt(30));
+  await primary.round();
+
+  primary.failToArchive(wal(2, 30));
+  const [oldestReady] = await primary.round();
+
+  assertEquals(oldestReady, wal(2, 30));
 });
 
 Deno.test("a file that a checkpoint removes with its .ready file is restored", async () => {
-  await using primary = await newPrimary(progressAt(5, 39));
+  await using primary = await newPrimary(progressAt(39));
   await primary.round();
+
   await Deno.remove(primary.path(wal(3, 39)));
   await Deno.remove(primary.path(`archive_status/${wal(3, 39)}.ready`));
 
   assertEquals(await primary.round(), [wal(3, 39)]);
 });
 
-Deno.test("missing segments do not block others, and are skipped after five minutes", async () => {
-  await using primary = await newPrimary(progressAt(5, 22));
+Deno.test("segments that no member has", async (t) => {
+  // The steps share a primary, and run in order. The 16 missing segments would fill a whole batch.
+  await using primary = await newPrimary(progressAt(22));
   const { state } = primary;
-
-  for (let number = 22; number < 38; number++) state.missing.add(wal(2, number));
+  for (let segment = 22; segment < 38; segment++) state.missing.add(wal(2, segment));
   await primary.round();
-  state.clock.pass(290_000);
-  assertEquals(await primary.round(), [wal(3, 38), wal(3, 39)]);
+  state.clock.pass(5 * MINUTE_MS - 10_000);
 
-  await primary.archive(wal(3, 38), wal(3, 39));
-  assertEquals(state.command, progressAt(5, 22));
+  await t.step("do not block later ones", async () => {
+    assertEquals(await primary.round(), [wal(3, 38), wal(3, 39)]);
+  });
 
-  state.clock.pass(10_000);
-  await primary.round();
-  assertEquals(state.command, progressAt(5, CURRENT_SEGMENT));
+  await t.step("hold the progress back for five minutes", async () => {
+    await primary.archive(wal(3, 38), wal(3, 39));
+
+    assertEquals(state.command, progressAt(22));
+  });
+
+  await t.step("are skipped after that", async () => {
+    state.clock.pass(10_000);
+    await primary.round();
+
+    assertEquals(state.command, progressAt(CURRENT_SEGMENT));
+  });
 });
 
-Deno.test("a late .ready file of a former timeline does not block archive_command", async () => {
-  await using primary = await newPrimary(progressAt(5, 41));
-  const partial = `${wal(2, 38)}.partial`;
-
+Deno.test("a stray .ready file of a former timeline is dismissed", async () => {
+  await using primary = await newPrimary(progressAt(41));
   await primary.round();
-  await primary.markReady(wal(2, 30), partial, wal(5, 41));
+
+  await primary.markReady(wal(2, 30), wal(5, 41));
+
+  assertEquals(await primary.round(), [wal(5, 41)]);
+  assertEquals(primary.state.command, progressAt(41));
+});
+
+Deno.test("a .partial file of a former timeline gets a single attempt", async () => {
+  await using primary = await newPrimary(progressAt(41));
+  const partial = `${wal(2, 38)}.partial`;
+  await primary.round();
+  await primary.markReady(partial, wal(5, 41));
   assertEquals(await primary.round(), [partial, wal(5, 41)]);
-  assertEquals(primary.state.command, progressAt(5, 41));
+  assertEquals(primary.state.command, progressAt(41));
 
   primary.failToArchive(partial);
+
   assertEquals(await primary.round(), [wal(5, 41)]);
 });
 
-Deno.test("no progress is recorded unless archive_mode is on", async () => {
-  for (const mode of ["off", "always"]) {
-    await using primary = await newPrimary(progressAt(2, 37));
+// With "always", each standby archives on its own.
+for (const mode of ["off", "always"]) {
+  Deno.test(`nothing is handed over or tracked with archive_mode = ${mode}`, async () => {
+    await using primary = await newPrimary(progressAt(37, { timeline: 2 }));
     primary.state.mode = mode;
-    assertEquals([await primary.round(), primary.state.command], [[], null]);
-  }
-});
 
-Deno.test("a refused segment stays ready if the backlog may not keep it", async () => {
-  await using primary = await newPrimary(progressAt(5, 30));
-  await primary.round();
-  primary.failToArchive(wal(2, 30));
+    const ready = await primary.round();
 
-  assertEquals((await primary.round())[0], wal(2, 30));
-});
+    assertEquals(ready, []);
+    assertEquals(primary.state.command, null);
+  });
+}
