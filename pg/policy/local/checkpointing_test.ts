@@ -1,59 +1,66 @@
-// Tests when a new primary runs the checkpoint that pg_rewind needs on its source.
+// Tests when a new primary runs the checkpoint without which it can't be the source of a pg_rewind.
 //
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. The protocol's
-// terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// An epoch is the term of one primary. Node 2 is the primary of epoch 2, and the cluster declares that epoch "open"
+// when the node may admit clients. A view is what a node's agent observes locally.
 
 import { assertEquals } from "@std/assert";
 import { grantedState, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  cutStandby,
-  patchView,
-  primaryServer,
-  testView,
-  type ViewPatch,
-} from "../../../tests/kits/pg/policy/policy_kit.ts";
-import type { ClusterState } from "../../cluster/mod.ts";
+import { cutStandby, primaryServer, testView, type ViewPatch } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { wantsCheckpoint } from "./plan_upkeep.ts";
-import type { RenderedState } from "./view.ts";
+import type { LocalView } from "./view.ts";
 
-/** Epoch 2 of node 2 is open. */
-function opened(): ClusterState {
-  return grantedState({ phase: { kind: "open", epoch: 2, switchover: null } });
-}
+const BEFORE_OPENING = grantedState();
+const OPEN = grantedState({ phase: { kind: "open", epoch: 2, switchover: null } });
 
-/** Whether node 2 wants a checkpoint. `isAwaited` means that a member waits for it before its rewind. */
-function needsCheckpoint(
-  state: ClusterState,
-  hba: RenderedState["hba"],
-  { isAwaited }: { readonly isAwaited: boolean },
-  patch: ViewPatch = {},
-): boolean {
-  const view = testView(2, {
+/** Another node waits for the checkpoint, in order to be rewound. */
+const AWAITED = { isCheckpointAwaited: true };
+
+/** The primary's pg_hba.conf does not admit clients yet. */
+const REJECTS_CLIENTS = { rendered: { hba: "closed" } } as const;
+
+/** Node 2 as the primary. By default it admits clients. */
+function primaryView(patch: ViewPatch = {}): LocalView {
+  return testView(2, {
     server: primaryServer({ timeline: 3 }),
-    rendered: { hba, rule: 2 },
     saved: { pledge: 2, epoch: 2, upstream: null },
     ...patch,
   });
-  return wantsCheckpoint(state, patchView(view, { isCheckpointAwaited: isAwaited }));
 }
 
-Deno.test("a new primary runs its checkpoint only after it has opened, so that no client waits for it (T17)", () => {
-  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: false }), true);
-  assertEquals(needsCheckpoint(opened(), "closed", { isAwaited: false }), false);
-  assertEquals(needsCheckpoint(grantedState(), "closed", { isAwaited: false }), false);
+Deno.test("a new primary runs its checkpoint once it admits clients (T17)", () => {
+  assertEquals(wantsCheckpoint(OPEN, primaryView()), true);
 });
 
-Deno.test("a new primary runs its checkpoint before the barrier if a member is waiting to be rewound (T17, R20)", () => {
-  assertEquals(needsCheckpoint(grantedState(), "closed", { isAwaited: true }), true);
-  assertEquals(needsCheckpoint(opened(), "closed", { isAwaited: true }), true);
+Deno.test("a new primary does not make clients wait for its checkpoint (T17)", () => {
+  const view = primaryView(REJECTS_CLIENTS);
+
+  assertEquals(wantsCheckpoint(BEFORE_OPENING, view), false);
+  assertEquals(wantsCheckpoint(OPEN, view), false);
 });
 
-Deno.test("only the primary runs the checkpoint, once per epoch (T17)", () => {
-  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: true }, { checkpointEpoch: 2 }), false);
-  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: true }, { checkpointEpoch: 1 }), true);
-  assertEquals(needsCheckpoint(openState(), "open", { isAwaited: true }), false);
-  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: true }, { server: cutStandby() }), false);
+Deno.test("a new primary runs its checkpoint before it admits clients if a node waits to be rewound (T17, R20)", () => {
+  // That node may be the only one that can confirm commits.
+  const view = primaryView({ ...REJECTS_CLIENTS, ...AWAITED });
 
-  const older = { saved: { pledge: 1, epoch: 1 } };
-  assertEquals(needsCheckpoint(opened(), "open", { isAwaited: true }, older), false);
+  assertEquals(wantsCheckpoint(BEFORE_OPENING, view), true);
+  assertEquals(wantsCheckpoint(OPEN, view), true);
+});
+
+Deno.test("the checkpoint runs once per epoch (T17)", () => {
+  assertEquals(wantsCheckpoint(OPEN, primaryView({ ...AWAITED, checkpointEpoch: 1 })), true);
+  assertEquals(wantsCheckpoint(OPEN, primaryView({ ...AWAITED, checkpointEpoch: 2 })), false);
+});
+
+Deno.test("no checkpoint runs while the cluster has another primary (T17)", () => {
+  const node1IsPrimary = openState();
+
+  assertEquals(wantsCheckpoint(node1IsPrimary, primaryView(AWAITED)), false);
+});
+
+Deno.test("no checkpoint runs on a server that is a standby (T17)", () => {
+  assertEquals(wantsCheckpoint(OPEN, primaryView({ ...AWAITED, server: cutStandby() })), false);
+});
+
+Deno.test("no checkpoint runs on data that is still in an older epoch (T17)", () => {
+  assertEquals(wantsCheckpoint(OPEN, primaryView({ ...AWAITED, saved: { pledge: 1, epoch: 1 } })), false);
 });

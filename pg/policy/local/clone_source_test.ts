@@ -1,24 +1,43 @@
-// Tests the order in which a node tries clone sources. Node 1 is the primary.
+// Tests the order in which a node tries other nodes as the source of a clone. A site is a data center, and nodes
+// without one are in the same site.
 
 import { assertEquals } from "@std/assert";
 import { member } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import type { DatabaseNode } from "../../cluster/mod.ts";
 import { chooseCloneSource } from "./clone_source.ts";
 
-// `expected` lists the source after 0, 1, 2 and 3 failed clones.
-for (
-  const [name, standbys, expected] of [
-    ["the primary alone", [], [1, 1, 1, 1]],
-    ["the primary, and then each standby", [member(2), member(3)], [1, 2, 3, 1]],
-    ["a tagged standby first", [member(2), member(3, { tags: { clonefrom: true } })], [3, 1, 2, 3]],
-    ["another site last", [member(2, { site: "far" }), member(3, { zone: "a" })], [1, 3, 2, 1]],
-  ] as const
-) {
-  Deno.test(`failed clones take their sources in turn: ${name} (R29)`, () => {
-    const sources = [0, 1, 2, 3].map((failures) => chooseCloneSource({ zone: "a" }, member(1), standbys, failures).id);
-    assertEquals(sources, [...expected]);
-  });
+const PRIMARY = member(1);
+
+/** The IDs of the sources that a node in zone "a" chooses for its first four tries, when each clone fails. */
+function firstFourSources(standbys: readonly DatabaseNode[]): number[] {
+  return [0, 1, 2, 3].map((failures) => chooseCloneSource({ zone: "a" }, PRIMARY, standbys, failures).id);
 }
 
-Deno.test("a node in a remote site clones a standby of that site before the primary", () => {
-  assertEquals(chooseCloneSource({ site: "far" }, member(1), [member(2), member(3, { site: "far" })], 0).id, 3);
+Deno.test("chooseCloneSource() keeps choosing the primary if there is no standby (R29)", () => {
+  assertEquals(firstFourSources([]), [1, 1, 1, 1]);
+});
+
+Deno.test("chooseCloneSource() tries the primary and each standby in turn (R29)", () => {
+  assertEquals(firstFourSources([member(2), member(3)]), [1, 2, 3, 1]);
+});
+
+Deno.test("chooseCloneSource() tries a standby with the tag clonefrom first (R29)", () => {
+  const standbys = [member(2), member(3, { tags: { clonefrom: true } })];
+
+  assertEquals(firstFourSources(standbys), [3, 1, 2, 3]);
+});
+
+Deno.test("chooseCloneSource() tries a standby in another site last (R29)", () => {
+  const standbys = [member(2, { site: "far" }), member(3, { zone: "a" })];
+
+  assertEquals(firstFourSources(standbys), [1, 3, 2, 1]);
+});
+
+Deno.test("chooseCloneSource() prefers a standby in the node's own site to a primary in another", () => {
+  const standbys = [member(2), member(3, { site: "far" })];
+  const failures = 0;
+
+  const source = chooseCloneSource({ site: "far" }, PRIMARY, standbys, failures);
+
+  assertEquals(source.id, 3);
 });

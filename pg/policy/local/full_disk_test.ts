@@ -1,19 +1,45 @@
-import { assert, assertEquals } from "@std/assert";
+// Tests when a primary asks to be replaced because its disk is full. Node 1 is the primary, and nodes 2 and 3 are its
+// synchronous standbys.
+
+import { assertEquals } from "@std/assert";
 import { applyAccepted, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { yieldsForFullDisk } from "./disk_space.ts";
 
-Deno.test("a primary with a full disk steps down only if its standbys can take over", () => {
-  const allHaveSpace = (): boolean => true;
-  const inMaintenance = [2, 3].reduce(
-    (state, id) => applyAccepted(state, { type: "maintenance", id, maintenance: true }),
+const NO_FREE_BYTES = 0;
+const allStandbysHaveSpace = (): boolean => true;
+
+Deno.test("a primary with a full disk steps down if its standbys have space", () => {
+  assertEquals(yieldsForFullDisk(openState(), NO_FREE_BYTES, allStandbysHaveSpace), true);
+});
+
+Deno.test("a primary stays while it has space left", () => {
+  const freeBytes = 5_000_000;
+
+  assertEquals(yieldsForFullDisk(openState(), freeBytes, allStandbysHaveSpace), false);
+});
+
+Deno.test("a primary stays if its free space is unknown", () => {
+  const freeBytes = null;
+
+  assertEquals(yieldsForFullDisk(openState(), freeBytes, allStandbysHaveSpace), false);
+});
+
+Deno.test("a primary with a full disk stays if one of its standbys has no space either", () => {
+  const onlyNode2HasSpace = (id: number): boolean => id === 2;
+
+  assertEquals(yieldsForFullDisk(openState(), NO_FREE_BYTES, onlyNode2HasSpace), false);
+});
+
+Deno.test("a primary with a full disk stays while failover is paused", () => {
+  assertEquals(yieldsForFullDisk(openState({ paused: true }), NO_FREE_BYTES, allStandbysHaveSpace), false);
+});
+
+Deno.test("a primary with a full disk stays if all its standbys are in maintenance", () => {
+  const state = applyAccepted(
     openState(),
+    { type: "maintenance", id: 2, maintenance: true },
+    { type: "maintenance", id: 3, maintenance: true },
   );
 
-  // The second argument is the primary's free space in bytes, or null if that is unknown.
-  assert(yieldsForFullDisk(openState(), 0, allHaveSpace));
-  assertEquals(yieldsForFullDisk(openState(), null, allHaveSpace), false, "its free space is unknown");
-  assertEquals(yieldsForFullDisk(openState(), 5_000_000, allHaveSpace), false, "it has space left");
-  assertEquals(yieldsForFullDisk(openState(), 0, (id) => id === 2), false, "only one standby has space");
-  assertEquals(yieldsForFullDisk(openState({ paused: true }), 0, allHaveSpace), false, "failover is paused");
-  assertEquals(yieldsForFullDisk(inMaintenance, 0, allHaveSpace), false, "the standbys are in maintenance");
+  assertEquals(yieldsForFullDisk(state, NO_FREE_BYTES, allStandbysHaveSpace), false);
 });

@@ -1,10 +1,12 @@
-// Tests the settings that keep logical failover slots synchronized to the standbys. Node 1 is the primary.
+// Tests the settings that keep logical failover slots synchronized to the standbys.
 //
-// `testView(id, patch)` is what the agent of a standby observes locally. The protocol's terms (epoch, seal, grant,
-// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Node 1 is the primary, and each commit waits for one of its synchronous standbys, nodes 2 and 3. `pgraft_2` is the
+// physical slot of node 2. A view is what a node's agent observes locally, and `testView(2)` is a streaming standby.
+// `standbySlots` is `synchronized_standby_slots`, `syncs` is `sync_replication_slots`, and `sendsFeedback` is
+// `hot_standby_feedback`.
 
 import { assertEquals } from "@std/assert";
-import { copy, grantedState, openState, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { copy, grantedState, openState, rule, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import {
   primaryServer,
   primaryTestView,
@@ -16,120 +18,177 @@ import { type ClusterState, NO_SLOT_SETTINGS, type SlotSettings } from "../../cl
 import { type FailoverSlotFacts, supersededSlots, unsettledSlots, wantedSlotSettings } from "./logical_slots.ts";
 import type { LocalView } from "./view.ts";
 
+/** The slot "s" where it was created, and its synchronized copy on a standby. */
 const ORIGINAL = { name: "s", isSynced: false, isUsable: true };
 const SYNCED = { ...ORIGINAL, isSynced: true };
-const OPEN = openState();
-const ON_STANDBY: SlotSettings = { sendsFeedback: true, syncs: true, standbySlots: "pgraft_1,pgraft_3" };
-const PAUSED = { ...ON_STANDBY, syncs: false };
 
-/** The slots on this node, the names that the primary reports (null without a report), and the current settings. */
-function slotFacts(
-  local: FailoverSlotFacts["local"],
-  reported: readonly string[] | null = ["s"],
-  written = NO_SLOT_SETTINGS,
-): FailoverSlotFacts {
-  return { local, written, reportedBy: () => reported };
+/** The cluster in normal operation, and in the two phases of a failover. */
+const OPEN = openState();
+const FAILOVER_STATES = [sealingState(), grantedState()];
+
+const STANDBY = testView(2);
+const NOT_STREAMING = testView(2, { server: standby({ streaming: false }) });
+
+/** Settings of node 2. It lists the other nodes' slots in advance, for its promotion. */
+const SYNCING: SlotSettings = { sendsFeedback: true, syncs: true, standbySlots: "pgraft_1,pgraft_3" };
+const NOT_SYNCING = { ...SYNCING, syncs: false };
+
+interface Slots {
+  /** The failover slots on this node. */
+  readonly local: FailoverSlotFacts["local"];
+  /** The slots that each other node reports, by default "s". Null if they don't report. */
+  readonly remote?: readonly string[] | null;
+  /** The settings that are in this node's files now. */
+  readonly written?: SlotSettings;
+}
+
+function facts({ local, remote = ["s"], written = NO_SLOT_SETTINGS }: Slots): FailoverSlotFacts {
+  return { local, written, reportedBy: () => remote };
 }
 
 /** The view of a primary from which the given standbys stream. */
-function primaryWith(ids: readonly number[], patch: ViewPatch = {}): LocalView {
+function primaryStreamingTo(ids: readonly number[], patch: ViewPatch = {}): LocalView {
   const standbys = ids.map((id) => ({ copy: copy(id), streaming: true, flushLsn: 100 }));
   return primaryTestView({ server: primaryServer({ standbys }), ...patch });
 }
 
-/** A cluster whose sync rule requires `required` of the standbys `ids`. */
-function requiring(required: number, ids: readonly number[]): ClusterState {
-  const standbys = ids.map((id) => copy(id));
-  return openState({ rules: OPEN.rules.map((one) => ({ ...one, standbys, required })) });
+function requiring({ required, of }: { required: number; of: number[] }): ClusterState {
+  return openState({ rules: [rule(of, required)] });
 }
 
-Deno.test("wantedSlotSettings() has consumers wait for k standbys of the rule, or for all members (R35)", () => {
-  const all = "pgraft_2,pgraft_3";
-  const closed = { rendered: { hba: "closed" } } as const;
-  const cases: [string, ClusterState, LocalView, string][] = [
-    ["all stream", OPEN, primaryWith([3, 2]), all],
-    ["one is down", OPEN, primaryWith([3]), "pgraft_3"],
-    ["all are down", OPEN, primaryWith([]), all],
-    ["k is 2", requiring(2, [2, 3]), primaryWith([3]), all],
-    ["one is seen twice", requiring(2, [2, 3]), primaryWith([3, 3]), all],
-    ["one is not in the rule", requiring(1, [2]), primaryWith([2, 3]), "pgraft_2"],
-    ["only that one streams", requiring(1, [2]), primaryWith([3]), all],
-    ["k is 0", requiring(0, []), primaryWith([3]), "pgraft_3"],
-    ["k is 0, alone", requiring(0, []), primaryWith([]), ""],
-    ["not open yet", OPEN, primaryWith([3], closed), all],
-  ];
+/** The physical slots that the consumers of slot "s" on the primary wait for. */
+function awaitedSlots(state: ClusterState, view: LocalView): string {
+  return wantedSlotSettings(state, view, facts({ local: [ORIGINAL] })).standbySlots;
+}
 
-  for (const [name, state, view, slots] of cases) {
-    const wanted = wantedSlotSettings(state, view, slotFacts([ORIGINAL]));
-    assertEquals(wanted.standbySlots, slots, name);
-  }
+Deno.test("consumers wait for the synchronous standbys that stream (R35)", () => {
+  assertEquals(awaitedSlots(OPEN, primaryStreamingTo([3, 2])), "pgraft_2,pgraft_3");
+  assertEquals(awaitedSlots(OPEN, primaryStreamingTo([3])), "pgraft_3");
 });
 
-Deno.test("wantedSlotSettings() lets a standby synchronize slots only from an open primary that has some", () => {
-  const streaming = testView(2);
-  const waiting = testView(2, { server: standby({ streaming: false }) });
-  const cascading = testView(2, { cascade: 3 });
-  const cases: [string, ClusterState, LocalView, FailoverSlotFacts, SlotSettings][] = [
-    ["no slots", OPEN, streaming, slotFacts([], []), NO_SLOT_SETTINGS],
-    ["a new slot", OPEN, streaming, slotFacts([]), ON_STANDBY],
-    ["a dropped slot", OPEN, streaming, slotFacts([SYNCED], [], ON_STANDBY), ON_STANDBY],
-    ["its copy is gone", OPEN, streaming, slotFacts([], [], ON_STANDBY), NO_SLOT_SETTINGS],
-    ["no report", OPEN, streaming, slotFacts([], null, ON_STANDBY), ON_STANDBY],
-    ["no stream", OPEN, waiting, slotFacts([SYNCED]), PAUSED],
-    ["not open", grantedState(), streaming, slotFacts([SYNCED]), PAUSED],
-    ["a cascade", OPEN, cascading, slotFacts([SYNCED]), { ...PAUSED, sendsFeedback: false }],
-  ];
-
-  for (const [name, state, view, slotState, settings] of cases) {
-    assertEquals(wantedSlotSettings(state, view, slotState), settings, name);
-  }
+Deno.test("consumers do not wait for an asynchronous standby (R35)", () => {
+  assertEquals(awaitedSlots(requiring({ required: 1, of: [2] }), primaryStreamingTo([2, 3])), "pgraft_2");
 });
 
-Deno.test("wantedSlotSettings() changes nothing during a failover", () => {
-  const narrow = { ...PAUSED, standbySlots: "pgraft_3" };
-  const cases: [LocalView, FailoverSlotFacts][] = [
-    [testView(2), slotFacts([], null)],
-    [primaryWith([2, 3]), slotFacts([], null)],
-    [testView(2), slotFacts([SYNCED], null, ON_STANDBY)],
-    [testView(2), slotFacts([SYNCED], null, PAUSED)],
-    [primaryWith([2, 3]), slotFacts([ORIGINAL], null, narrow)],
+Deno.test("consumers wait for all nodes while too few synchronous standbys stream (R35)", () => {
+  assertEquals(awaitedSlots(OPEN, primaryStreamingTo([])), "pgraft_2,pgraft_3");
+  assertEquals(awaitedSlots(requiring({ required: 2, of: [2, 3] }), primaryStreamingTo([3])), "pgraft_2,pgraft_3");
+  assertEquals(awaitedSlots(requiring({ required: 1, of: [2] }), primaryStreamingTo([3])), "pgraft_2,pgraft_3");
+});
+
+Deno.test("a standby with two connections counts once (R35)", () => {
+  assertEquals(awaitedSlots(requiring({ required: 2, of: [2, 3] }), primaryStreamingTo([3, 3])), "pgraft_2,pgraft_3");
+});
+
+Deno.test("consumers wait for whichever standbys stream if commits wait for none (R35)", () => {
+  const state = requiring({ required: 0, of: [] });
+
+  assertEquals(awaitedSlots(state, primaryStreamingTo([3])), "pgraft_3");
+  assertEquals(awaitedSlots(state, primaryStreamingTo([])), "");
+});
+
+Deno.test("consumers wait for all nodes until the primary admits clients (R35)", () => {
+  const view = primaryStreamingTo([3], { rendered: { hba: "closed" } });
+
+  assertEquals(awaitedSlots(OPEN, view), "pgraft_2,pgraft_3");
+});
+
+Deno.test("a standby needs no settings while there is no failover slot", () => {
+  assertEquals(wantedSlotSettings(OPEN, STANDBY, facts({ local: [], remote: [] })), NO_SLOT_SETTINGS);
+});
+
+Deno.test("a standby starts to synchronize when the primary has a slot", () => {
+  assertEquals(wantedSlotSettings(OPEN, STANDBY, facts({ local: [], remote: ["s"] })), SYNCING);
+});
+
+Deno.test("a standby synchronizes until its copy of a dropped slot is gone", () => {
+  const withCopy = facts({ local: [SYNCED], remote: [], written: SYNCING });
+  const withoutCopy = facts({ local: [], remote: [], written: SYNCING });
+
+  assertEquals(wantedSlotSettings(OPEN, STANDBY, withCopy), SYNCING);
+  assertEquals(wantedSlotSettings(OPEN, STANDBY, withoutCopy), NO_SLOT_SETTINGS);
+});
+
+Deno.test("a standby keeps synchronizing while the primary does not report", () => {
+  assertEquals(wantedSlotSettings(OPEN, STANDBY, facts({ local: [], remote: null, written: SYNCING })), SYNCING);
+});
+
+Deno.test("a standby does not start to synchronize before it streams", () => {
+  assertEquals(wantedSlotSettings(OPEN, NOT_STREAMING, facts({ local: [SYNCED] })), NOT_SYNCING);
+});
+
+Deno.test("a standby does not start to synchronize before a failover has ended", () => {
+  assertEquals(wantedSlotSettings(grantedState(), STANDBY, facts({ local: [SYNCED] })), NOT_SYNCING);
+});
+
+Deno.test("a cascading standby can't synchronize, so it sends no feedback either", () => {
+  const settings = wantedSlotSettings(OPEN, testView(2, { cascade: 3 }), facts({ local: [SYNCED] }));
+
+  assertEquals(settings, { ...NOT_SYNCING, sendsFeedback: false });
+});
+
+Deno.test("a standby keeps its settings during a failover", () => {
+  const cases = [
+    { local: [], written: NO_SLOT_SETTINGS },
+    { local: [SYNCED], written: SYNCING },
+    { local: [SYNCED], written: NOT_SYNCING },
   ];
 
-  for (const state of [sealingState(), grantedState()]) {
-    for (const [view, slotState] of cases) {
-      assertEquals(wantedSlotSettings(state, view, slotState), slotState.written);
+  for (const state of FAILOVER_STATES) {
+    for (const { local, written } of cases) {
+      assertEquals(wantedSlotSettings(state, STANDBY, facts({ local, remote: null, written })), written);
     }
   }
 });
 
-Deno.test("supersededSlots() keeps a former primary's slots until it streams from an open primary", () => {
-  const waiting = testView(2, { server: standby({ streaming: false }) });
-  const cases: [ClusterState, LocalView, FailoverSlotFacts, string[]][] = [
-    [OPEN, testView(2), slotFacts([ORIGINAL]), ["s"]],
-    [OPEN, testView(2), slotFacts([SYNCED]), []],
-    [OPEN, testView(2), slotFacts([ORIGINAL], null), []],
-    [OPEN, waiting, slotFacts([ORIGINAL]), []],
-    [sealingState(), testView(2), slotFacts([ORIGINAL]), []],
-    [grantedState(), testView(2), slotFacts([ORIGINAL]), []],
-    [OPEN, primaryWith([2, 3]), slotFacts([ORIGINAL]), []],
+Deno.test("the old primary keeps its settings during a failover", () => {
+  const view = primaryStreamingTo([2, 3]);
+  const cases = [
+    { local: [], written: NO_SLOT_SETTINGS },
+    { local: [ORIGINAL], written: { ...NOT_SYNCING, standbySlots: "pgraft_3" } },
   ];
 
-  for (const [state, view, slotState, names] of cases) {
-    assertEquals(supersededSlots(state, view, slotState), names);
+  for (const state of FAILOVER_STATES) {
+    for (const { local, written } of cases) {
+      assertEquals(wantedSlotSettings(state, view, facts({ local, remote: null, written })), written);
+    }
   }
 });
 
-Deno.test("unsettledSlots() lists the slots that are unusable or left over", () => {
-  const cases: [LocalView, FailoverSlotFacts, string[]][] = [
-    [testView(2), slotFacts([SYNCED]), []],
-    [testView(2), slotFacts([{ ...SYNCED, isUsable: false }]), ["s"]],
-    [testView(2), slotFacts([SYNCED], []), ["s"]],
-    [primaryWith([2]), slotFacts([ORIGINAL]), []],
-    [primaryWith([2]), slotFacts([ORIGINAL], []), ["s"]],
-    [primaryWith([2]), slotFacts([ORIGINAL], null), []],
-  ];
+Deno.test("supersededSlots() lists a former primary's own slots once it streams from the new one", () => {
+  assertEquals(supersededSlots(OPEN, STANDBY, facts({ local: [ORIGINAL] })), ["s"]);
+});
 
-  for (const [view, slotState, names] of cases) {
-    assertEquals(unsettledSlots(OPEN, view, slotState), names);
-  }
+Deno.test("supersededSlots() does not list synchronized copies", () => {
+  assertEquals(supersededSlots(OPEN, STANDBY, facts({ local: [SYNCED] })), []);
+});
+
+Deno.test("supersededSlots() lists nothing while the node may become the primary again", () => {
+  const own = facts({ local: [ORIGINAL] });
+
+  assertEquals(supersededSlots(OPEN, STANDBY, facts({ local: [ORIGINAL], remote: null })), []);
+  assertEquals(supersededSlots(OPEN, NOT_STREAMING, own), []);
+  for (const state of FAILOVER_STATES) assertEquals(supersededSlots(state, STANDBY, own), []);
+});
+
+Deno.test("supersededSlots() lists nothing on the primary", () => {
+  assertEquals(supersededSlots(OPEN, primaryStreamingTo([2, 3]), facts({ local: [ORIGINAL] })), []);
+});
+
+Deno.test("unsettledSlots() on a standby lists a slot until its copy is usable", () => {
+  assertEquals(unsettledSlots(OPEN, STANDBY, facts({ local: [{ ...SYNCED, isUsable: false }] })), ["s"]);
+  assertEquals(unsettledSlots(OPEN, STANDBY, facts({ local: [SYNCED] })), []);
+});
+
+Deno.test("unsettledSlots() on a standby lists the copy of a dropped slot", () => {
+  assertEquals(unsettledSlots(OPEN, STANDBY, facts({ local: [SYNCED], remote: [] })), ["s"]);
+});
+
+Deno.test("unsettledSlots() on the primary lists a slot until its standby has it", () => {
+  assertEquals(unsettledSlots(OPEN, primaryStreamingTo([2]), facts({ local: [ORIGINAL], remote: [] })), ["s"]);
+  assertEquals(unsettledSlots(OPEN, primaryStreamingTo([2]), facts({ local: [ORIGINAL], remote: ["s"] })), []);
+});
+
+Deno.test("unsettledSlots() on the primary ignores a standby that does not report", () => {
+  assertEquals(unsettledSlots(OPEN, primaryStreamingTo([2]), facts({ local: [ORIGINAL], remote: null })), []);
 });

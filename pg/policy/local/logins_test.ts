@@ -1,12 +1,11 @@
-// Tests how agents manage the members' replication roles. `loginsOf(ids, connectedIds)` describes the roles that exist
-// and those that have sessions.
+// Tests how agents manage the replication roles, of which each node has one.
 //
-// `testView(id, patch)` is what the agent of a standby observes locally. The protocol's terms (epoch, seal, grant,
-// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// The cluster has nodes 1 to 3, and node 1 is the primary. A view is what a node's agent observes locally.
+// `loginsOf(ids, connectedIds)` lists the nodes whose roles exist, and those with a session (by default the same).
 
-import { assertEquals } from "@std/assert";
-import { copy, grantedState, member, openState, rule } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { nextStepKind } from "../../../tests/kits/pg/policy/plan_kit.ts";
+import { assert, assertEquals } from "@std/assert";
+import { grantedState, member, openState, rule } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { EMPTY, nextStepKind, STOPPED } from "../../../tests/kits/pg/policy/plan_kit.ts";
 import {
   loginsOf,
   patchView,
@@ -14,85 +13,109 @@ import {
   primaryTestView,
   testView,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import { type ClusterState, roleName } from "../../cluster/mod.ts";
+import { patchMember, roleName } from "../../cluster/mod.ts";
 import { nextStep } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
 import type { Logins } from "./view.ts";
 
 const ALL = [1, 2, 3];
 
-/** Member 3 is to leave, and no rule names it. */
-function leaving(excluded = false): ClusterState {
-  const left = { leaving: true, excluded };
-  const members = new Map(openState().members).set(3, member(3, left));
-  return openState({ members, rules: [rule([2], 1)] });
+/** Node 2 is the only synchronous standby, so no commit depends on node 3. */
+const WITHOUT_NODE_3 = openState({ rules: [rule([2], 1)] });
+
+/** Node 3 is being removed. It is "excluded" once it can no longer stream from the primary. */
+const LEAVING = patchMember(WITHOUT_NODE_3, 3, member(3, { leaving: true }));
+const EXCLUDED = patchMember(WITHOUT_NODE_3, 3, member(3, { leaving: true, excluded: true }));
+
+function primaryStep(logins: Logins): string {
+  return nextStepKind(openState(), primaryTestView({ logins }));
 }
 
-Deno.test("a primary keeps exactly one replication role for each member", () => {
-  const stepWith = (seen: Logins): string => nextStepKind(openState(), primaryTestView({ logins: seen }));
-  assertEquals(stepWith(loginsOf(ALL)), "idle");
-  assertEquals(stepWith(loginsOf([1, 2])), "set_logins");
-  assertEquals(stepWith(loginsOf([...ALL, 4], ALL)), "set_logins");
-  assertEquals(stepWith(loginsOf(ALL, [2, 4])), "set_logins");
-
+/** The roles of all nodes, with one added or replaced. */
+function withRole(name: string, { verifier }: { verifier: string }): Logins {
   const { roles, users } = loginsOf(ALL);
-  const wrongPassword = new Map(roles).set(roleName(2), "an old one");
+  return { roles: new Map(roles).set(name, verifier), users };
+}
 
-  assertEquals(stepWith({ roles: wrongPassword, users }), "set_logins");
-
-  const extraRole = new Map(roles).set("pgraft_replication", "");
-  assertEquals(stepWith({ roles: extraRole, users }), "set_logins");
+Deno.test("a primary with one role for each node changes nothing", () => {
+  assertEquals(primaryStep(loginsOf(ALL)), "idle");
 });
 
-Deno.test("roles are created before the barrier, and a failure does not block it (R20)", () => {
-  const state = grantedState();
-  const view = testView(2, {
-    server: primaryServer({ timeline: 3 }),
-    rendered: { hba: "closed", rule: 2 },
-    saved: { epoch: 2, pledge: 2, upstream: null },
-    logins: loginsOf([1, 2]),
-  });
-
-  assertEquals(nextStepKind(state, view), "set_logins");
-  assertEquals(nextStepKind(state, patchView(view, { failedSteps: 1 })), "barrier");
+Deno.test("a primary creates a missing role", () => {
+  assertEquals(primaryStep(loginsOf([1, 2])), "set_logins");
 });
 
-Deno.test("the primary excludes a leaving member, and then reports that (R18)", () => {
-  const view = primaryTestView({ logins: loginsOf(ALL) });
-  const step = nextStep(leaving(), view);
-
-  assertEquals(step.kind === "set_logins" && [...step.members.keys()], [1, 2].map(roleName));
-
-  const withoutRole = patchView(view, { logins: loginsOf([1, 2]) });
-  assertEquals(nextStep(leaving(), withoutRole), { kind: "set_slots", wanted: ["pgraft_2"] });
-
-  const withoutSlot = patchView(withoutRole, { slots: ["pgraft_2"] });
-  assertEquals(nextStep(leaving(), withoutSlot), { kind: "propose", command: { type: "exclude", id: 3 } });
-  assertEquals(nextStepKind(leaving(true), withoutSlot), "idle");
+Deno.test("a primary disables a role that belongs to no node", () => {
+  assertEquals(primaryStep(loginsOf([...ALL, 4], ALL)), "set_logins");
+  assertEquals(primaryStep(withRole("pgraft_replication", { verifier: "" })), "set_logins");
 });
 
-Deno.test("a member is not reported as excluded while disabling its role has failed (R18)", () => {
-  const view = patchView(primaryTestView({ logins: loginsOf(ALL) }), { slots: ["pgraft_2"], failedSteps: 1 });
-  assertEquals(nextStepKind(leaving(), view), "idle");
+Deno.test("a primary terminates the session of a role that belongs to no node", () => {
+  assertEquals(primaryStep(loginsOf(ALL, [2, 4])), "set_logins");
 });
 
-Deno.test("a standby terminates the sessions of roles that may no longer stream", () => {
-  const stepWithSessionsOf = (users: readonly number[]): string =>
-    nextStepKind(leaving(), testView(2, { logins: loginsOf(ALL, users), slots: ["pgraft_1"] }));
-  assertEquals([stepWithSessionsOf([]), stepWithSessionsOf([1]), stepWithSessionsOf([3])], [
-    "idle",
-    "idle",
-    "set_logins",
-  ]);
+Deno.test("a primary replaces an outdated password", () => {
+  assertEquals(primaryStep(withRole(roleName(2), { verifier: "an old one" })), "set_logins");
 });
 
-Deno.test("a clone starts once the primary admits this member", () => {
-  const state = openState({ rules: [rule([copy(2)], 1)] });
-  const view = testView(3, { data: { kind: "empty" }, server: { kind: "stopped" } });
+/** Node 2 has just been promoted, and node 3 has no role. The barrier, a first synchronous commit, is still to come. */
+const NEW_PRIMARY = testView(2, {
+  server: primaryServer({ timeline: 3 }),
+  rendered: { hba: "closed", rule: 2 },
+  saved: { epoch: 2, pledge: 2, upstream: null },
+  logins: loginsOf([1, 2]),
+});
 
-  assertEquals(nextStepKind(state, view), "clone");
+Deno.test("a new primary creates missing roles before its barrier (R20)", () => {
+  assertEquals(nextStepKind(grantedState(), NEW_PRIMARY), "set_logins");
+});
 
-  const early = patchView(view, { isShutOut: true });
-  assertEquals(nextStepKind(state, early), "idle");
-  assertEquals(reportOf(state, early).trouble, { kind: "shut_out", member: 1 });
+Deno.test("a failure to create roles does not block the barrier (R20)", () => {
+  assertEquals(nextStepKind(grantedState(), patchView(NEW_PRIMARY, { failedSteps: 1 })), "barrier");
+});
+
+Deno.test("the primary first disables the role of a leaving node (R18)", () => {
+  const step = nextStep(LEAVING, primaryTestView({ logins: loginsOf(ALL) }));
+
+  assert(step.kind === "set_logins");
+  assertEquals([...step.members.keys()], [roleName(1), roleName(2)]);
+});
+
+Deno.test("the primary drops the slot of a leaving node once its role is disabled (R18)", () => {
+  const step = nextStep(LEAVING, primaryTestView({ logins: loginsOf([1, 2]) }));
+
+  assertEquals(step, { kind: "set_slots", wanted: ["pgraft_2"] });
+});
+
+Deno.test("the primary reports a node as excluded, once, when its role and its slot are gone (R18)", () => {
+  const view = primaryTestView({ logins: loginsOf([1, 2]), slots: ["pgraft_2"] });
+
+  assertEquals(nextStep(LEAVING, view), { kind: "propose", command: { type: "exclude", id: 3 } });
+  assertEquals(nextStepKind(EXCLUDED, view), "idle");
+});
+
+Deno.test("a node is not reported as excluded while disabling its role has failed (R18)", () => {
+  const view = primaryTestView({ logins: loginsOf(ALL), slots: ["pgraft_2"], failedSteps: 1 });
+
+  assertEquals(nextStepKind(LEAVING, view), "idle");
+});
+
+Deno.test("a standby terminates only the sessions of a leaving node", () => {
+  const withSessionsOf = (ids: number[]) => testView(2, { logins: loginsOf(ALL, ids), slots: ["pgraft_1"] });
+
+  assertEquals(nextStepKind(LEAVING, withSessionsOf([])), "idle");
+  assertEquals(nextStepKind(LEAVING, withSessionsOf([1])), "idle");
+  assertEquals(nextStepKind(LEAVING, withSessionsOf([3])), "set_logins");
+});
+
+/** Node 3 needs a clone, but the primary does not accept its password yet. */
+const SHUT_OUT = testView(3, { data: EMPTY, server: STOPPED, isShutOut: true });
+
+Deno.test("a clone starts only once the primary accepts the node's password", () => {
+  assertEquals(nextStepKind(WITHOUT_NODE_3, SHUT_OUT), "idle");
+  assertEquals(nextStepKind(WITHOUT_NODE_3, patchView(SHUT_OUT, { isShutOut: false })), "clone");
+});
+
+Deno.test("a node reports that the primary does not accept its password", () => {
+  assertEquals(reportOf(WITHOUT_NODE_3, SHUT_OUT).trouble, { kind: "shut_out", member: 1 });
 });

@@ -1,173 +1,216 @@
-// Tests the steps by which an agent seals its node during a failover or switchover.
+// Tests the steps by which an agent seals its node: it stops WAL from arriving, so that the node's position is final.
 //
-// `testView(id, patch)` is what the agent of a standby observes locally, and `cutStandby()` is a standby without an
-// upstream. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3. `copy(id)` identifies a node's
-// data directory (incarnation 10 * id by default), and `rule(standbys, k)` is a sync rule. The protocol's terms (epoch,
-// seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// An epoch is the term of one primary. Node 1 was that of epoch 1, and `sealingState()` is the failover to epoch 2. A
+// pledge is a node's saved promise to follow no older epoch. A view is what an agent observes locally: by default a
+// standby that streams from node 1. `cutStandby()` is a standby whose WAL receiver is stopped. `phaseMs` is the time
+// since the failover or switchover began.
 
 import { assert, assertEquals } from "@std/assert";
 import { applyAccepted, copy, grantAt, rule, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { EMPTY, nextStepKind, STOPPED, UNUSABLE } from "../../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
+  patchView,
   primaryServer,
   primaryTestView,
   standby,
   testView,
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import type { ClusterState, SyncRule } from "../../cluster/mod.ts";
+import type { ClusterState } from "../../cluster/mod.ts";
 import { nextStep } from "./plan.ts";
 import { isSealed } from "./plan_sealing.ts";
-import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
-/** A switchover to `target` in its sealing phase. */
-function planned(target: number | null = 2): ClusterState {
-  return sealingState({
-    phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null },
+const HUNG = { kind: "hung", detail: "" } as const;
+const CLONING = { job: { kind: "clone", epoch: 1 } } as const;
+
+/** A switchover to node 2. */
+const SWITCHOVER = sealingState({
+  phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target: 2 }, catchUp: null },
+});
+
+/** Node 2 after its pledge. */
+function standbyView(patch: ViewPatch = {}): LocalView {
+  return testView(2, { ...patch, saved: { pledge: 2, ...patch.saved } });
+}
+
+/** Node 1 after its pledge. */
+function oldPrimaryView(patch: ViewPatch = {}): LocalView {
+  return primaryTestView({ ...patch, saved: { pledge: 2 } });
+}
+
+/** Asserts that the next step stops the server, and returns its shutdown mode. */
+function stopMode(state: ClusterState, view: LocalView): string {
+  const step = nextStep(state, view);
+  assert(step.kind === "stop");
+  return step.mode;
+}
+
+/** Node 1 after a clean shutdown. Starting it as a standby would empty its unlogged tables. */
+const CLEANLY_STOPPED = oldPrimaryView({
+  server: STOPPED,
+  data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: 100 },
+});
+
+Deno.test("a standby pledges and disconnects in one step (R11, R12)", () => {
+  assertEquals(nextStep(sealingState(), testView(2)), { kind: "cut_upstream", pledge: 2 });
+});
+
+const PLEDGING_NODES: Record<string, LocalView> = {
+  "a standby whose last step has failed": testView(2, { failedSteps: 1 }),
+  "the primary": primaryTestView(),
+  "a node without data": testView(3, { data: EMPTY, server: STOPPED, saved: { incarnation: null } }),
+  "a node that is cloning": testView(3, CLONING),
+  "a node whose server hangs": testView(3, { server: HUNG }),
+};
+
+for (const [node, view] of Object.entries(PLEDGING_NODES)) {
+  Deno.test(`${node} pledges before any other step (R11, R12)`, () => {
+    assertEquals(nextStep(sealingState(), view), { kind: "pledge", epoch: 2 });
   });
 }
 
-Deno.test("an agent pledges before any other step of an attempt, even while a job runs (R11, R12)", () => {
-  // A standby's disconnection and pledge go into one write, unless that has failed.
-  assertEquals(nextStep(sealingState(), testView(2)), { kind: "cut_upstream", pledge: 2 });
-
-  const views: readonly LocalView[] = [
-    testView(2, { failedSteps: 1 }),
-    primaryTestView(),
-    testView(3, { data: EMPTY, server: STOPPED, saved: { incarnation: null } }),
-    testView(3, { job: { kind: "clone", epoch: 1 } }),
-    testView(3, { server: { kind: "hung", detail: "" } }),
-  ];
-
-  for (const view of views) {
-    assertEquals(nextStep(sealingState(), view), { kind: "pledge", epoch: 2 });
-  }
-
-  const job = testView(3, { job: { kind: "clone", epoch: 1 }, saved: { pledge: 2 } });
-  assertEquals(nextStepKind(sealingState(), job), "idle");
+Deno.test("a node that is cloning does nothing after its pledge (R11)", () => {
+  assertEquals(nextStepKind(sealingState(), testView(3, { ...CLONING, saved: { pledge: 2 } })), "idle");
 });
 
-Deno.test("a standby is idle only after it has disconnected from its upstream (R12, T13)", () => {
-  const stepFor = (patch: ViewPatch): AgentStep["kind"] =>
-    nextStepKind(sealingState(), testView(2, { ...patch, saved: { pledge: 2, ...patch.saved } }));
-  assertEquals(stepFor({}), "cut_upstream");
-  assertEquals(stepFor({ server: cutStandby() }), "cut_upstream");
-  assertEquals(stepFor({ saved: { upstream: null } }), "cut_upstream");
-  assertEquals(stepFor({ server: cutStandby(), saved: { upstream: null } }), "idle");
-
-  const starting = { kind: "starting" } as const;
-  assertEquals(stepFor({ server: starting, saved: { upstream: null } }), "idle");
-  // A rewound standby may stream while it starts, before it can be queried.
-  assertEquals(stepFor({ server: starting }), "stop");
-});
-
-Deno.test("the old primary is stopped, and restarts as a closed standby (R12, R23)", () => {
-  const stepFor = (server: LocalView["server"], state = sealingState()): AgentStep =>
-    nextStep(state, primaryTestView({ server, saved: { pledge: 2 } }));
-  assertEquals(stepFor(primaryServer()), { kind: "stop", mode: "immediate", why: "A primary change is starting" });
-  assertEquals(stepFor(STOPPED), { kind: "start" });
-  assertEquals(stepFor(cutStandby()).kind, "idle");
-
-  for (const server of [{ kind: "hung", detail: "" }, { kind: "leftovers" }] as const) {
-    const step = stepFor(server);
-    assert(step.kind === "stop" && step.mode === "immediate");
-  }
-});
-
-Deno.test("a switchover shuts the primary down cleanly, and standbys wait a while for that (R32, T25)", () => {
-  const oldPrimaryStep = (phaseMs: number, server: LocalView["server"]): AgentStep =>
-    nextStep(planned(), primaryTestView({ phaseMs, server, saved: { pledge: 2 } }));
-  const modeOf = (step: AgentStep): string => step.kind === "stop" ? step.mode : step.kind;
-
-  assertEquals(modeOf(oldPrimaryStep(4999, primaryServer())), "fast");
-  assertEquals(modeOf(oldPrimaryStep(5000, primaryServer())), "immediate");
-  assertEquals(modeOf(oldPrimaryStep(400, STOPPED)), "start");
-
-  const standbyStep = (phaseMs: number, server = standby()): AgentStep["kind"] =>
-    nextStepKind(planned(), testView(2, { phaseMs, server, saved: { pledge: 2 } }));
-  assertEquals(standbyStep(4999), "idle");
-  assertEquals(standbyStep(5000), "cut_upstream");
-  assertEquals(standbyStep(0, standby({ streaming: false })), "cut_upstream");
-
-  const cleanlyStopped = primaryTestView({
-    server: STOPPED,
-    data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: 100 },
-    saved: { pledge: 2 },
-  });
-
-  assertEquals(nextStepKind(planned(), cleanlyStopped), "idle");
-  assertEquals(nextStepKind(sealingState(), cleanlyStopped), "start");
-});
-
-Deno.test("a cleanly stopped member starts as the target of a catch-up, and not as its source (R16, R32)", () => {
-  const catchUpState = (source: number, target = 2): ClusterState =>
-    applyAccepted(planned(), {
-      type: "catch_up",
-      epoch: 2,
-      catchUp: { source: copy(source), target: copy(target), epoch: 1, lsn: 100 },
-    });
-  const cleanlyStopped = primaryTestView({
-    server: STOPPED,
-    data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: 100 },
-    saved: { pledge: 2 },
-  });
-
-  assertEquals(nextStepKind(catchUpState(1), cleanlyStopped), "idle");
-  assertEquals(nextStepKind(catchUpState(3), cleanlyStopped), "idle");
-  assertEquals(nextStepKind(catchUpState(3, 1), cleanlyStopped), "start");
-});
-
-Deno.test("a member fetches missing WAL from a sealed one, and then seals again (R14, R16)", () => {
-  const catchUp = { source: copy(3), target: copy(2), epoch: 2, lsn: 150 };
-  const state = applyAccepted(
-    sealingState({
-      grants: [grantAt(1), grantAt(2, { startLsn: 90 })],
-      phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
-    }),
-    { type: "catch_up", epoch: 3, catchUp },
-  );
-  const viewAt = (lsn: number, { saved, ...patch }: ViewPatch = {}, id = 2): LocalView =>
-    testView(id, {
-      server: cutStandby({ endLsn: lsn, replayLsn: lsn }),
-      ...patch,
-      saved: { pledge: 3, upstream: null, ...saved },
-    });
-
-  assertEquals(
-    nextStepKind(state, viewAt(80, { server: standby(), saved: { upstream: { id: 1, epoch: 1 } } })),
-    "cut_upstream",
-  );
-  assertEquals(nextStep(state, viewAt(80)), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 80 });
-  // A record may be longer than what has arrived.
-  assertEquals(nextStep(state, viewAt(80, { caughtUpLsn: 120 })), {
-    kind: "catch_up",
-    epoch: 3,
-    catchUp,
-    fromLsn: 120,
-  });
-
-  const [caughtUp, diverged, other] = [viewAt(150, { saved: { epoch: 2 } }), viewAt(100), viewAt(80, {}, 3)];
-  assertEquals([viewAt(80), caughtUp, diverged, other].map((view) => isSealed(state, view)), [
-    false,
-    true,
-    true,
-    true,
-  ]);
-});
-
-Deno.test("a member without valid data pledges and does nothing more (R11)", () => {
+Deno.test("a node without valid data does nothing after its pledge (R11)", () => {
   for (const data of [EMPTY, UNUSABLE]) {
     const view = testView(3, { data, server: STOPPED, saved: { pledge: 2 } });
     assertEquals(nextStepKind(sealingState(), view), "idle");
   }
 });
 
-Deno.test("the old primary delays its recovery for the takeover, unless it is alone (R6, R12)", () => {
-  const stepFor = (rules: SyncRule[], phaseMs: number): AgentStep["kind"] =>
-    nextStepKind(sealingState({ rules }), primaryTestView({ server: STOPPED, saved: { pledge: 2 }, phaseMs }));
-  assertEquals(stepFor([rule([copy(2), copy(3)], 1)], 100), "idle");
-  assertEquals(stepFor([rule([copy(2), copy(3)], 1)], 400), "start");
-  assertEquals(stepFor([rule([], 0)], 0), "start");
+Deno.test("a standby disconnects while it has a WAL receiver or a saved upstream (R12, T13)", () => {
+  assertEquals(nextStepKind(sealingState(), standbyView()), "cut_upstream");
+  assertEquals(nextStepKind(sealingState(), standbyView({ server: cutStandby() })), "cut_upstream");
+  assertEquals(nextStepKind(sealingState(), standbyView({ saved: { upstream: null } })), "cut_upstream");
+});
+
+Deno.test("a disconnected standby has nothing left to do (R12)", () => {
+  const view = standbyView({ server: cutStandby(), saved: { upstream: null } });
+
+  assertEquals(nextStepKind(sealingState(), view), "idle");
+});
+
+Deno.test("a starting server is stopped only if it has an upstream, from which it may already stream (R12)", () => {
+  const server = { kind: "starting" } as const;
+
+  assertEquals(nextStepKind(sealingState(), standbyView({ server })), "stop");
+  assertEquals(nextStepKind(sealingState(), standbyView({ server, saved: { upstream: null } })), "idle");
+});
+
+Deno.test("a failover stops the old primary in immediate mode (R12)", () => {
+  const step = nextStep(sealingState(), oldPrimaryView({ server: primaryServer() }));
+
+  assertEquals(step, { kind: "stop", mode: "immediate", why: "A primary change is starting" });
+});
+
+Deno.test("a failover stops a hung primary, or the children of a dead one, in immediate mode (R23)", () => {
+  for (const server of [HUNG, { kind: "leftovers" }] as const) {
+    assertEquals(stopMode(sealingState(), oldPrimaryView({ server })), "immediate");
+  }
+});
+
+Deno.test("a failover restarts the old primary as a standby (R12)", () => {
+  assertEquals(nextStep(sealingState(), oldPrimaryView({ server: STOPPED })), { kind: "start" });
+  assertEquals(nextStepKind(sealingState(), oldPrimaryView({ server: cutStandby() })), "idle");
+});
+
+Deno.test("the old primary delays its recovery by 300 ms, to leave the CPU to the takeover (R12)", () => {
+  assertEquals(nextStepKind(sealingState(), oldPrimaryView({ server: STOPPED, phaseMs: 100 })), "idle");
+  assertEquals(nextStepKind(sealingState(), oldPrimaryView({ server: STOPPED, phaseMs: 400 })), "start");
+});
+
+Deno.test("the old primary recovers at once if it had no synchronous standby (R6)", () => {
+  const state = sealingState({ rules: [rule([], 0)] });
+
+  assertEquals(nextStepKind(state, oldPrimaryView({ server: STOPPED, phaseMs: 0 })), "start");
+});
+
+Deno.test("a switchover gives the primary 5 s to shut down cleanly (R32, T25)", () => {
+  assertEquals(stopMode(SWITCHOVER, oldPrimaryView({ phaseMs: 4999 })), "fast");
+  assertEquals(stopMode(SWITCHOVER, oldPrimaryView({ phaseMs: 5000 })), "immediate");
+});
+
+Deno.test("a switchover restarts an old primary that did not shut down cleanly (R32)", () => {
+  assertEquals(nextStepKind(SWITCHOVER, oldPrimaryView({ server: STOPPED, phaseMs: 400 })), "start");
+});
+
+Deno.test("a cleanly stopped primary stays stopped in a switchover, but not in a failover (R32)", () => {
+  assertEquals(nextStepKind(SWITCHOVER, CLEANLY_STOPPED), "idle");
+  assertEquals(nextStepKind(sealingState(), CLEANLY_STOPPED), "start");
+});
+
+Deno.test("a standby keeps streaming for 5 s of a switchover, to receive the shutdown checkpoint (R32, T25)", () => {
+  assertEquals(nextStepKind(SWITCHOVER, standbyView({ phaseMs: 4999 })), "idle");
+  assertEquals(nextStepKind(SWITCHOVER, standbyView({ phaseMs: 5000 })), "cut_upstream");
+});
+
+Deno.test("a standby disconnects at once in a switchover if its stream has ended (R32)", () => {
+  const view = standbyView({ phaseMs: 0, server: standby({ streaming: false }) });
+
+  assertEquals(nextStepKind(SWITCHOVER, view), "cut_upstream");
+});
+
+// In a catch-up, the target fetches the WAL that it lacks from the source. `copy(id)` is a node's data directory.
+
+function switchoverWithCatchUp({ source, target }: { source: number; target: number }): ClusterState {
+  const catchUp = { source: copy(source), target: copy(target), epoch: 1, lsn: 100 };
+  return applyAccepted(SWITCHOVER, { type: "catch_up", epoch: 2, catchUp });
+}
+
+Deno.test("a cleanly stopped primary starts for a catch-up only if it is the target (R16, R32)", () => {
+  assertEquals(nextStepKind(switchoverWithCatchUp({ source: 1, target: 2 }), CLEANLY_STOPPED), "idle");
+  assertEquals(nextStepKind(switchoverWithCatchUp({ source: 3, target: 2 }), CLEANLY_STOPPED), "idle");
+  assertEquals(nextStepKind(switchoverWithCatchUp({ source: 3, target: 1 }), CLEANLY_STOPPED), "start");
+});
+
+const CATCH_UP = { source: copy(3), target: copy(2), epoch: 2, lsn: 150 };
+
+/** A failover to epoch 3, in which node 2 must catch up. Epoch 2 forked from epoch 1 at LSN 90. */
+const CATCHING_UP = applyAccepted(
+  sealingState({
+    grants: [grantAt(1), grantAt(2, { startLsn: 90 })],
+    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
+  }),
+  { type: "catch_up", epoch: 3, catchUp: CATCH_UP },
+);
+
+/** A disconnected standby in that failover. By default it is node 2, with WAL of epoch 1. */
+function viewAt({ lsn, id = 2, epoch = 1 }: { lsn: number; id?: number; epoch?: number }): LocalView {
+  const server = cutStandby({ endLsn: lsn, replayLsn: lsn });
+  return testView(id, { server, saved: { pledge: 3, upstream: null, epoch } });
+}
+
+Deno.test("the target of a catch-up first disconnects from its old upstream (R16)", () => {
+  const view = testView(2, { server: standby(), saved: { pledge: 3, upstream: { id: 1, epoch: 1 } } });
+
+  assertEquals(nextStepKind(CATCHING_UP, view), "cut_upstream");
+});
+
+Deno.test("a catch-up starts at the end of the target's WAL (R16)", () => {
+  const step = nextStep(CATCHING_UP, viewAt({ lsn: 80 }));
+
+  assertEquals(step, { kind: "catch_up", epoch: 3, catchUp: CATCH_UP, fromLsn: 80 });
+});
+
+Deno.test("a catch-up continues after what it has fetched, even if that ends inside a record (R16)", () => {
+  const step = nextStep(CATCHING_UP, patchView(viewAt({ lsn: 80 }), { caughtUpLsn: 120 }));
+
+  assertEquals(step, { kind: "catch_up", epoch: 3, catchUp: CATCH_UP, fromLsn: 120 });
+});
+
+Deno.test("the target of a catch-up is sealed only once it has the source's WAL (R14, R16)", () => {
+  assertEquals(isSealed(CATCHING_UP, viewAt({ lsn: 80 })), false);
+  assertEquals(isSealed(CATCHING_UP, viewAt({ lsn: 150, epoch: 2 })), true);
+});
+
+Deno.test("a target whose WAL goes beyond the fork can't catch up, and stays sealed (R16)", () => {
+  assertEquals(isSealed(CATCHING_UP, viewAt({ lsn: 100 })), true);
+});
+
+Deno.test("a node that is not the target of a catch-up stays sealed (R16)", () => {
+  assertEquals(isSealed(CATCHING_UP, viewAt({ id: 3, lsn: 80 })), true);
 });

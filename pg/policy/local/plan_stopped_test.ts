@@ -1,6 +1,5 @@
-// Tests a node whose PostgreSQL an operator has stopped for maintenance.
-//
-// `testView(id, patch)` is what the agent of a standby observes locally.
+// Tests a node whose PostgreSQL an operator has stopped for maintenance. Node 1 is the primary, and nodes 2 and 3 are
+// its standbys. `testView(2)` is what the agent of node 2 observes: by default, a running server.
 
 import { assertEquals } from "@std/assert";
 import { applyAccepted, applyRefused, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -10,13 +9,22 @@ import { testView } from "../../../tests/kits/pg/policy/policy_kit.ts";
 const MAINTENANCE = { type: "maintenance", id: 2, maintenance: true } as const;
 const NODE_2_STOPPED = applyAccepted(openState(), { ...MAINTENANCE, stopped: true });
 
-Deno.test("a stopped member stays stopped until its maintenance ends", () => {
-  const down = testView(2, { server: STOPPED });
+Deno.test("an agent stops its server when an operator asks for that", () => {
   assertEquals(nextStepKind(NODE_2_STOPPED, testView(2)), "stop");
-  assertEquals(nextStepKind(applyAccepted(NODE_2_STOPPED, MAINTENANCE), down), "idle");
-  assertEquals(nextStepKind(applyAccepted(NODE_2_STOPPED, { ...MAINTENANCE, maintenance: false }), down), "start");
 });
 
-Deno.test("a second member can't be stopped while one is stopped", () => {
+Deno.test("a stopped node stays stopped if maintenance is requested again", () => {
+  const state = applyAccepted(NODE_2_STOPPED, MAINTENANCE);
+
+  assertEquals(nextStepKind(state, testView(2, { server: STOPPED })), "idle");
+});
+
+Deno.test("a stopped node starts when its maintenance ends", () => {
+  const state = applyAccepted(NODE_2_STOPPED, { ...MAINTENANCE, maintenance: false });
+
+  assertEquals(nextStepKind(state, testView(2, { server: STOPPED })), "start");
+});
+
+Deno.test("the cluster refuses to stop a second node", () => {
   applyRefused(NODE_2_STOPPED, { ...MAINTENANCE, id: 3, stopped: true });
 });

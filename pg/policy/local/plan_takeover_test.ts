@@ -1,12 +1,13 @@
-// Tests the steps by which the winner of a failover becomes the primary. `runPlan()` simulates an agent's steps until
-// it is idle.
+// Tests the steps by which the winner of a failover becomes the primary.
 //
-// `testView(id, patch)` is what the agent of a standby observes locally, and `cutStandby()` is a standby without an
-// upstream. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2.
-// `copy(id)` identifies a node's data directory (incarnation 10 * id by default). The protocol's terms (epoch, seal,
-// grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// An epoch is the term of one primary. In a failover, each node pledges to follow no older epoch, and seals: it stops
+// receiving WAL. The next epoch is then granted to one node, here node 2. It promotes, passes the barrier (one commit
+// that a standby confirms under the sync rule, `synchronous_standby_names`), and opens to clients.
+//
+// A view is what an agent observes locally, and `cutStandby()` is a standby whose WAL receiver is stopped. `runPlan()`
+// simulates an agent's steps until it is idle.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertNotEquals } from "@std/assert";
 import {
   applyAccepted,
   copy,
@@ -25,51 +26,56 @@ import {
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../../cluster/mod.ts";
 import { nextStep, plan } from "./plan.ts";
-import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
-Deno.test("a winning standby seals, closes and finishes replay before it promotes (R12, R19, R20)", () => {
-  const before = testView(2, {
-    server: standby({ endLsn: 100, replayLsn: 80, replayDone: false, sessions: 2 }),
-    slots: [],
-  });
-  const sealed = runPlan(sealingState(), before);
+const EPOCH_2_TIMELINE = 3;
 
-  assertEquals(sealed.kinds, ["cut_upstream"]);
+/** Epoch 2 is granted to node 2 under sync rule 2, before and after its promotion is recorded. */
+const GRANTED = applyAccepted(sealingState(), grantCommand());
+const PROMOTED = applyAccepted(GRANTED, { type: "promoted", epoch: 2, winner: copy(2), switchLsn: 100, atMs: 0 });
 
-  const granted = applyAccepted(sealed.state, grantCommand());
-  const { kinds, state } = runPlan(granted, sealed.view);
+/** Node 2 when only the promotion is left to do. */
+const READY = testView(2, {
+  server: cutStandby(),
+  rendered: { hba: "closed", rule: 2 },
+  saved: { pledge: 2, upstream: null, epoch: 2 },
+});
 
-  assertEquals(kinds, [
+Deno.test("a winning standby closes and finishes replay before it promotes (R12, R19, R20)", () => {
+  const server = standby({ endLsn: 100, replayLsn: 80, replayDone: false, sessions: 2 });
+
+  const sealing = runPlan(sealingState(), testView(2, { server, slots: [] }));
+  const takeover = runPlan(GRANTED, sealing.view);
+
+  assertEquals(sealing.kinds, ["cut_upstream"]);
+  assertEquals(takeover.kinds, [
     "set_slots",
     "set_rule",
     "close",
     "unblock_replay",
-    "own",
+    "own", // Saves the new epoch on disk.
     "promote",
     "announce_promotion",
     "barrier",
     "announce_opening",
     "open",
   ]);
-  assertEquals(state.phase, { kind: "open", epoch: 2, switchover: null });
-  assertEquals(state.rules.map(({ number }) => number), [2]);
+  assertEquals(takeover.state.phase, { kind: "open", epoch: 2, switchover: null });
+  assertEquals(takeover.state.rules.map(({ number }) => number), [2]);
 });
 
-Deno.test("the old primary may win, as a closed standby that promotes anew (R16, R24)", () => {
-  const sealed = runPlan(sealingState(), primaryTestView());
-  assertEquals(sealed.kinds, ["pledge", "stop", "start"]);
+Deno.test("an old primary that wins restarts as a standby and promotes anew (R16, R24)", () => {
+  const grantToNode1 = grantCommand({
+    winner: copy(1),
+    standbys: [copy(2), copy(3)],
+    sealed: [{ ...copy(1), position: { epoch: 1, lsn: 100 } }],
+  });
 
-  const granted = applyAccepted(
-    sealed.state,
-    grantCommand({
-      winner: copy(1),
-      standbys: [copy(2), copy(3)],
-      sealed: [{ ...copy(1), position: { epoch: 1, lsn: 100 } }],
-    }),
-  );
+  const sealing = runPlan(sealingState(), primaryTestView());
+  const takeover = runPlan(applyAccepted(sealing.state, grantToNode1), sealing.view);
 
-  assertEquals(runPlan(granted, sealed.view).kinds, [
+  assertEquals(sealing.kinds, ["pledge", "stop", "start"]);
+  assertEquals(takeover.kinds, [
     "set_slots",
     "set_rule",
     "own",
@@ -81,23 +87,26 @@ Deno.test("the old primary may win, as a closed standby that promotes anew (R16,
   ]);
 });
 
-Deno.test("a takeover resumes from wherever the agent died (R15)", () => {
-  const granted = applyAccepted(sealingState(), grantCommand());
+/** What a restarted agent observes: it has forgotten the server's configuration and the barrier. */
+function afterAgentRestart(view: LocalView): LocalView {
+  return patchView(view, { rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] });
+}
+
+Deno.test("a takeover completes whichever step the agent restarts before (R15)", () => {
+  const maxSteps = 30;
+  let state = GRANTED;
   let view = testView(2, {
     server: cutStandby({ replayLsn: 80, replayDone: false }),
     saved: { pledge: 2, upstream: null },
     slots: [],
   });
-  let state = granted;
 
-  for (let i = 0; i < 30; i += 1) {
+  for (let i = 0; i < maxSteps; i += 1) {
     const step = nextStep(state, view);
     if (step.kind === "idle") break;
-    // Simulate a restart of the agent before this step: it forgets its configuration and its barrier.
-    const restarted = patchView(view, { rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] });
-    const end = runPlan(state, restarted);
 
-    assertEquals(end.state.phase.kind, "open", step.kind);
+    const resumed = runPlan(state, afterAgentRestart(view));
+    assertEquals(resumed.state.phase.kind, "open", `after a restart before ${step.kind}`);
 
     state = committed(state, view, step);
     view = effectOf(view, step);
@@ -106,62 +115,53 @@ Deno.test("a takeover resumes from wherever the agent died (R15)", () => {
   assertEquals(state.phase.kind, "open");
 });
 
-Deno.test("a promotion waits for each of its preconditions (R13, R19)", () => {
-  const granted = applyAccepted(sealingState(), grantCommand());
-  const ready = testView(2, {
-    server: cutStandby(),
-    rendered: { hba: "closed", rule: 2 },
-    saved: { pledge: 2, upstream: null, epoch: 2 },
-  });
-  const stepFor = (patch: ViewPatch): AgentStep["kind"] => nextStepKind(granted, patchView(ready, patch));
-
-  assertEquals(nextStep(granted, ready), { kind: "promote", timeline: 3 });
-  assertEquals(stepFor({ saved: { upstream: { id: 1, epoch: 1 } } }), "cut_upstream");
-  assertEquals(stepFor({ server: cutStandby({ receiver: true }) }), "cut_upstream");
-  assertEquals(stepFor({ slots: [] }), "set_slots");
-  // No slot may be free: that must not prevent a promotion (T23).
-  assertEquals(stepFor({ slots: [], failedSteps: 1 }) === "set_slots", false);
-  assertEquals(stepFor({ rendered: { hba: "closed", rule: 0 } }), "set_rule");
-  assertEquals(stepFor({ rendered: { hba: "open", rule: 2 } }), "close");
-  assertEquals(stepFor({ server: cutStandby({ sessions: 1 }) }), "close");
-  assertEquals(stepFor({ server: cutStandby({ replayDone: false }) }), "unblock_replay");
-  assertEquals(stepFor({ saved: { epoch: 1 } }), "own");
+Deno.test("a prepared winner promotes to the granted timeline (R19)", () => {
+  assertEquals(nextStep(GRANTED, READY), { kind: "promote", timeline: EPOCH_2_TIMELINE });
 });
 
-Deno.test("a winner that promoted and stopped before it could announce that does not promote twice (R17, R24)", () => {
-  const granted = applyAccepted(sealingState(), grantCommand());
-  const view = testView(2, {
-    server: cutStandby({ timeline: 3 }),
-    rendered: { hba: "closed", rule: 2 },
-    saved: { pledge: 2, upstream: null, epoch: 2 },
-  });
+const PRECONDITIONS: { name: string; unmet: ViewPatch; step: string }[] = [
+  { name: "removes its saved upstream", unmet: { saved: { upstream: { id: 1, epoch: 1 } } }, step: "cut_upstream" },
+  { name: "stops its WAL receiver", unmet: { server: cutStandby({ receiver: true }) }, step: "cut_upstream" },
+  { name: "creates its standbys' slots", unmet: { slots: [] }, step: "set_slots" },
+  { name: "applies the sync rule", unmet: { rendered: { rule: 0 } }, step: "set_rule" },
+  { name: "rejects new connections", unmet: { rendered: { hba: "open" } }, step: "close" },
+  { name: "terminates its sessions", unmet: { server: cutStandby({ sessions: 1 }) }, step: "close" },
+  { name: "replays all its WAL", unmet: { server: cutStandby({ replayDone: false }) }, step: "unblock_replay" },
+  { name: "saves the new epoch", unmet: { saved: { epoch: 1 } }, step: "own" },
+];
 
-  assertEquals(nextStepKind(granted, view), "idle");
+for (const { name, unmet, step } of PRECONDITIONS) {
+  Deno.test(`a winner ${name} before it promotes (R13, R19)`, () => {
+    assertEquals(nextStepKind(GRANTED, patchView(READY, unmet)), step);
+  });
+}
+
+Deno.test("a failure to create slots does not hold up the promotion (T23)", () => {
+  assertNotEquals(nextStepKind(GRANTED, patchView(READY, { slots: [], failedSteps: 1 })), "set_slots");
 });
 
-Deno.test("a winner that stops between promotion and opening does not resume its takeover (R21, R24)", () => {
-  const stepFor = (server: LocalView["server"]): AgentStep["kind"] =>
-    nextStepKind(
-      grantedState(),
-      testView(2, { server, rendered: { hba: "closed", rule: 2 }, saved: { pledge: 2, epoch: 2, upstream: null } }),
-    );
-  assertEquals(stepFor(cutStandby()), "idle");
-  assertEquals(stepFor({ kind: "hung", detail: "" }), "idle");
+Deno.test("a winner that is a standby again after an unrecorded promotion does not promote twice (R17, R24)", () => {
+  const view = patchView(READY, { server: cutStandby({ timeline: EPOCH_2_TIMELINE }) });
+
+  assertEquals(nextStepKind(GRANTED, view), "idle");
 });
 
-Deno.test("a winner applies parameters while its barrier fails, but not while its promotion does (R21)", () => {
-  const granted = applyAccepted(sealingState(), grantCommand());
-  const promoted = applyAccepted(granted, { type: "promoted", epoch: 2, winner: copy(2), switchLsn: 100, atMs: 0 });
-  const beforePromotion = testView(2, {
-    server: cutStandby(),
-    rendered: { hba: "closed", rule: 2 },
-    saved: { pledge: 2, upstream: null, epoch: 2 },
-  });
-  const beforeBarrier = effectOf(beforePromotion, { kind: "promote", timeline: 3 });
-  const appliesParameters = (state: ClusterState, view: LocalView, failedSteps: number): boolean =>
-    plan(state, patchView(view, { failedSteps })).deferred.some(({ kind }) => kind === "apply_parameters");
+Deno.test("a winner that fails between its promotion and its opening does not resume its takeover (R21, R24)", () => {
+  assertEquals(nextStepKind(grantedState(), patchView(READY, { server: cutStandby() })), "idle");
+  assertEquals(nextStepKind(grantedState(), patchView(READY, { server: { kind: "hung", detail: "" } })), "idle");
+});
 
-  assertEquals(appliesParameters(granted, beforePromotion, 1), false, "after a failed promotion");
-  assertEquals(appliesParameters(promoted, beforeBarrier, 0), false, "at the first try of the barrier");
-  assertEquals(appliesParameters(promoted, beforeBarrier, 1), true, "after a failed barrier");
+function appliesParameters(state: ClusterState, view: LocalView): boolean {
+  return plan(state, view).deferred.some(({ kind }) => kind === "apply_parameters");
+}
+
+Deno.test("a winner does not apply changed parameters between tries to promote (R21)", () => {
+  assertEquals(appliesParameters(GRANTED, patchView(READY, { failedSteps: 1 })), false);
+});
+
+Deno.test("a winner applies changed parameters only after its barrier has failed, which they may fix (R21)", () => {
+  const beforeBarrier = effectOf(READY, { kind: "promote", timeline: EPOCH_2_TIMELINE });
+
+  assertEquals(appliesParameters(PROMOTED, beforeBarrier), false);
+  assertEquals(appliesParameters(PROMOTED, patchView(beforeBarrier, { failedSteps: 1 })), true);
 });

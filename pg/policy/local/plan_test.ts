@@ -1,8 +1,8 @@
-// Tests the steps by which agents create, adopt or first clone the database.
+// Tests the steps by which agents create the cluster's database, or adopt an existing one.
 //
-// `testView(id, patch)` is what the agent of a standby observes locally, and `cutStandby()` is a standby without an
-// upstream. The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of
-// docs/internals/rules.md.
+// The cluster appoints one bootstrap node to do that, in numbered attempts. A view is what a node's agent observes
+// locally. Its `saved` state has the incarnation (the ID of a complete data directory), the attempt in which the node
+// created a database, and the system identifier of one that it began to adopt.
 
 import { assertEquals } from "@std/assert";
 import { bootstrapCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
@@ -22,66 +22,82 @@ import {
   testView,
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import { type ClusterPhase, type ClusterState, EMPTY_STATE } from "../../cluster/mod.ts";
+import { type ClusterState, EMPTY_STATE } from "../../cluster/mod.ts";
 import { nextStep } from "./plan.ts";
-import type { AgentStep } from "./steps.ts";
 import type { LocalView } from "./view.ts";
 
-function bootstrapping(bootstrapNode: number, attempt = 1): ClusterState {
-  const phase: ClusterPhase = { kind: "bootstrapping", bootstrapNode, attempt };
-  return { ...EMPTY_STATE, members: membersById(member(1), member(2)), phase };
+/** A database with another system identifier than that of the test kit's running cluster, which is "7000". */
+const DATABASE = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
+
+/** Node 1 is the bootstrap node. */
+function bootstrapping({ attempt }: { attempt: number }): ClusterState {
+  const members = membersById(member(1), member(2));
+  return { ...EMPTY_STATE, members, phase: { kind: "bootstrapping", bootstrapNode: 1, attempt } };
 }
 
-Deno.test("the bootstrap node creates and announces the database, and the others wait (R34)", () => {
-  const stepOf = (id: number, patch: ViewPatch = {}): AgentStep =>
-    nextStep(
-      bootstrapping(1, 3),
-      testView(id, {
-        data: EMPTY,
-        server: STOPPED,
-        ...patch,
-        saved: { incarnation: null, upstream: null, ...patch.saved },
-      }),
-    );
-  const created = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
+const THIRD_ATTEMPT = bootstrapping({ attempt: 3 });
 
-  assertEquals(stepOf(1), { kind: "initialize", attempt: 3 });
-  assertEquals(stepOf(2).kind, "idle");
-  assertEquals(stepOf(1, { job: { kind: "initialize", epoch: 0 } }).kind, "idle");
+/** A new node. By default its data directory is empty. */
+function newNode(id: number, patch: ViewPatch = {}): LocalView {
+  const saved = { incarnation: null, upstream: null, ...patch.saved };
+  return testView(id, { data: EMPTY, server: STOPPED, ...patch, saved });
+}
 
-  // A database that it created in an earlier attempt is announced too.
-  const createdEarlier = { data: created, saved: { bootstrapAttempt: 1, incarnation: 10 } };
-  assertEquals(stepOf(1, createdEarlier), { kind: "announce_bootstrap", attempt: 3 });
-  assertEquals(stepOf(1, { data: created }).kind, "idle");
-  assertEquals(stepOf(1, { data: UNUSABLE }).kind, "idle");
+/** A new node that was told to adopt the database in its data directory. */
+function adoptingNode(id: number, patch: ViewPatch = {}): LocalView {
+  const data = { ...DATABASE, timeline: 4 };
+  return newNode(id, { data, adopts: true, ...patch, saved: { pledge: 0, ...patch.saved } });
+}
+
+const ADOPTION_DONE = { saved: { adopted: DATABASE.systemId, incarnation: 10 } };
+
+Deno.test("a node waits until a bootstrap node is appointed (R34)", () => {
   assertEquals(nextStepKind(EMPTY_STATE, testView(1)), "idle");
 });
 
-Deno.test("an interrupted adoption resumes, and never moves the database aside (R34)", () => {
-  const data = { kind: "present", systemId: "9", timeline: 4, shutdownLsn: 1 } as const;
-  const view = (id: number, patch: ViewPatch = {}): LocalView =>
-    testView(id, {
-      data,
-      adopts: true,
-      server: STOPPED,
-      ...patch,
-      saved: { incarnation: null, upstream: null, pledge: 0, ...patch.saved },
-    });
-  const stepOf = (id: number, patch: ViewPatch = {}): AgentStep => nextStep(bootstrapping(1, 3), view(id, patch));
-
-  assertEquals(stepOf(1), { kind: "adopt", attempt: 3 });
-  assertEquals(stepOf(2).kind, "idle");
-  assertEquals(stepOf(1, { saved: { adopted: "9" } }).kind, "adopt");
-
-  const done = { saved: { adopted: "9", incarnation: 10 } };
-  assertEquals(stepOf(1, done), { kind: "announce_bootstrap", attempt: 3 });
-  assertEquals(stepOf(1, { ...done, adopts: false }).kind, "idle");
-  // Another database has become the cluster's.
-  assertEquals(nextStepKind(openState(), view(3, done)), "idle");
+Deno.test("only the bootstrap node creates a database (R34)", () => {
+  assertEquals(nextStep(THIRD_ATTEMPT, newNode(1)), { kind: "initialize", attempt: 3 });
+  assertEquals(nextStepKind(THIRD_ATTEMPT, newNode(2)), "idle");
 });
 
-Deno.test("a bootstrap node does not open before it has synchronous standbys (R6, R34)", () => {
-  const state = applyAccepted(bootstrapping(1), bootstrapCommand(1, 1));
+Deno.test("the bootstrap node waits while initdb runs (R34)", () => {
+  assertEquals(nextStepKind(THIRD_ATTEMPT, newNode(1, { job: { kind: "initialize", epoch: 0 } })), "idle");
+});
+
+Deno.test("the bootstrap node announces a database that it created in an earlier attempt (R34)", () => {
+  const view = newNode(1, { data: DATABASE, saved: { bootstrapAttempt: 1, incarnation: 10 } });
+
+  assertEquals(nextStep(THIRD_ATTEMPT, view), { kind: "announce_bootstrap", attempt: 3 });
+});
+
+Deno.test("the bootstrap node does not touch files that it did not create (R34)", () => {
+  assertEquals(nextStepKind(THIRD_ATTEMPT, newNode(1, { data: DATABASE })), "idle");
+  assertEquals(nextStepKind(THIRD_ATTEMPT, newNode(1, { data: UNUSABLE })), "idle");
+});
+
+Deno.test("only the bootstrap node adopts its database (R34)", () => {
+  assertEquals(nextStep(THIRD_ATTEMPT, adoptingNode(1)), { kind: "adopt", attempt: 3 });
+  assertEquals(nextStepKind(THIRD_ATTEMPT, adoptingNode(2)), "idle");
+});
+
+Deno.test("an interrupted adoption resumes (R34)", () => {
+  assertEquals(nextStepKind(THIRD_ATTEMPT, adoptingNode(1, { saved: { adopted: DATABASE.systemId } })), "adopt");
+});
+
+Deno.test("a completed adoption is announced (R34)", () => {
+  assertEquals(nextStep(THIRD_ATTEMPT, adoptingNode(1, ADOPTION_DONE)), { kind: "announce_bootstrap", attempt: 3 });
+});
+
+Deno.test("an adopted database is left alone if the node restarts without the request to adopt it (R34)", () => {
+  assertEquals(nextStepKind(THIRD_ATTEMPT, adoptingNode(1, { ...ADOPTION_DONE, adopts: false })), "idle");
+});
+
+Deno.test("an adopted database is left alone if another one has become the cluster's (R34)", () => {
+  assertEquals(nextStepKind(openState(), adoptingNode(3, ADOPTION_DONE)), "idle");
+});
+
+Deno.test("the bootstrap node promotes, but admits no client before it has synchronous standbys (R6, R34)", () => {
+  const announced = applyAccepted(bootstrapping({ attempt: 1 }), bootstrapCommand(1, 1));
   const view = testView(1, {
     data: { kind: "present", systemId: "7000", timeline: 1, shutdownLsn: 1 },
     server: STOPPED,
@@ -89,33 +105,46 @@ Deno.test("a bootstrap node does not open before it has synchronous standbys (R6
     logins: loginsOf([]),
     saved: { pledge: 0, bootstrapAttempt: 1, upstream: null },
   });
-  const { kinds, state: end } = runPlan(state, view);
 
-  assertEquals(end.phase.kind, "granted");
+  const { kinds, state } = runPlan(announced, view);
+
   assertEquals(kinds, ["start", "set_slots", "set_rule", "promote", "announce_promotion", "set_logins"]);
+  assertEquals(state.phase.kind, "granted", "the phase after it, `open`, admits clients");
 });
 
-Deno.test("a node moves aside the database of its own superseded bootstrap, but never touches a foreign one (R34)", () => {
-  const foreign = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
-  for (const state of [openState(), sealingState(), grantedState()]) {
-    const stepOf = (bootstrapAttempt: number, server: LocalView["server"]): AgentStep["kind"] =>
-      nextStepKind(state, testView(3, { data: foreign, server, saved: { pledge: 2, bootstrapAttempt } }));
-    assertEquals(stepOf(1, STOPPED), "move_aside");
-    assertEquals(stepOf(1, cutStandby()), "stop");
-    assertEquals(stepOf(0, STOPPED), "idle");
-    assertEquals(stepOf(0, primaryServer()), "idle");
+/** A cluster that has its database: in normal operation, and in the two phases of a failover. */
+const RUNNING_STATES = [openState(), sealingState(), grantedState()];
+
+Deno.test("a node moves aside the database of its own superseded bootstrap, once it has stopped it (R34)", () => {
+  const created = { data: DATABASE, saved: { pledge: 2, bootstrapAttempt: 1 } };
+
+  for (const state of RUNNING_STATES) {
+    assertEquals(nextStepKind(state, testView(3, { ...created, server: cutStandby() })), "stop");
+    assertEquals(nextStepKind(state, testView(3, { ...created, server: STOPPED })), "move_aside");
   }
 });
 
-Deno.test("an empty member switches to the binaries of the primary's major version before it clones", () => {
-  const open = openState();
-  const state = { ...open, members: new Map([...open.members].map(([id, one]) => [id, { ...one, version: "18.6" }])) };
-  const switches = (major: number, patch: ViewPatch): boolean => {
-    const upgrade = { major, linked: null, isStaged: false, hasFormer: false };
-    return nextStep(state, { ...testView(2, { server: STOPPED, ...patch }), upgrade }).kind === "use_programs";
-  };
+Deno.test("a node never touches another cluster's database that it did not create (R34)", () => {
+  const foreign = { data: DATABASE, saved: { pledge: 2, bootstrapAttempt: 0 } };
 
-  assertEquals(switches(17, { data: EMPTY }), true);
-  assertEquals(switches(18, { data: EMPTY }), false, "it has that version already");
-  assertEquals(switches(17, {}), false, "it has data");
+  for (const state of RUNNING_STATES) {
+    assertEquals(nextStepKind(state, testView(3, { ...foreign, server: STOPPED })), "idle");
+    assertEquals(nextStepKind(state, testView(3, { ...foreign, server: primaryServer() })), "idle");
+  }
+});
+
+/** Whether a stopped node that uses the binaries of version `major` switches to those of its cluster, version 18. */
+function switchesBinaries({ major, ...patch }: ViewPatch & { major: number }): boolean {
+  const state = openState({ members: membersById(...[1, 2, 3].map((id) => member(id, { version: "18.6" }))) });
+  const upgrade = { major, linked: null, isStaged: false, hasFormer: false };
+  return nextStepKind(state, testView(2, { server: STOPPED, upgrade, ...patch })) === "use_programs";
+}
+
+Deno.test("an empty node switches binaries before it clones only if the primary has another major version", () => {
+  assertEquals(switchesBinaries({ major: 17, data: EMPTY }), true);
+  assertEquals(switchesBinaries({ major: 18, data: EMPTY }), false);
+});
+
+Deno.test("a node that has data keeps its binaries", () => {
+  assertEquals(switchesBinaries({ major: 17 }), false);
 });

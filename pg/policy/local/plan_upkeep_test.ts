@@ -1,22 +1,21 @@
-// Tests the routine steps of an agent, and their order: restarts, cleanup and operators' tasks.
+// Tests what an agent plans in one round: its main steps, and the upkeep before and after them.
 //
-// `testView(id, patch)` is what the agent of a standby observes locally, and `cutStandby()` is a standby without an
-// upstream. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. The
-// protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// An epoch is the term of one primary. In `openState()`, node 1 is the primary of epoch 1. `sealingState()` and
+// `grantedState()` are a failover before and after node 2 has won. A view is what an agent observes locally: by default
+// a standby that streams. `cutStandby()` is a standby whose WAL receiver is stopped. A reinit is a requested clone.
 
 import { assertEquals } from "@std/assert";
-import { present } from "../../../base/mod.ts";
 import {
   applyAccepted,
   grantCommand,
   grantedState,
+  member,
   openState,
   sealingState,
 } from "../../../tests/kits/pg/cluster/state_kit.ts";
-import { STOPPED } from "../../../tests/kits/pg/policy/plan_kit.ts";
+import { EMPTY, STOPPED } from "../../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
-  patchView,
   primaryServer,
   primaryTestView,
   standby,
@@ -26,118 +25,170 @@ import { type ClusterState, newestEpoch, patchMember } from "../../cluster/mod.t
 import { plan } from "./plan.ts";
 import type { LocalView } from "./view.ts";
 
-/** The kinds of all planned steps, including prerequisites and deferred ones. */
+/** The kinds of all planned steps, including the upkeep. */
 function allKindsOf(state: ClusterState, view: LocalView): string[] {
   const { prerequisites, steps, deferred } = plan(state, view);
   return [...prerequisites, ...steps, ...deferred].map(({ kind }) => kind);
 }
 
 /** The kinds of the main steps only. */
-function stepsOf(state: ClusterState, view: LocalView): string[] {
+function mainKindsOf(state: ClusterState, view: LocalView): string[] {
   return plan(state, view).steps.map(({ kind }) => kind);
 }
 
-Deno.test("without a confirmed state, an agent only starts a standby once, guards and fences (R15, R28)", () => {
-  const isolated = { sinceLeaderContactMs: 7000, unacknowledgedMs: 7000 };
-  const table: [LocalView, string[]][] = [
-    [testView(2, { standing: "unconfirmed", server: cutStandby() }), ["idle"]],
-    [testView(2, { standing: "unconfirmed", server: STOPPED, isFirst: true }), ["start"]],
-    [testView(2, { standing: "leaderless", server: STOPPED }), ["idle"]],
-    [primaryTestView({ standing: "unconfirmed" }), ["idle"]],
-    [primaryTestView({ standing: "leaderless" }), ["hold_guard", "idle"]],
-    [primaryTestView({ standing: "leaderless", ...isolated }), ["hold_guard", "close"]],
-  ];
+function isPlanned(kind: string, state: ClusterState, view: LocalView): boolean {
+  return allKindsOf(state, view).includes(kind);
+}
 
-  assertEquals(table.map(([view]) => allKindsOf(openState(), view)), table.map(([, kinds]) => kinds));
+const TASK_NUMBER = 1;
+
+/** Adds an operator's pending task for node 3. */
+function withTask(state: ClusterState, kind: "reinit" | "restart"): ClusterState {
+  const task = { number: TASK_NUMBER, kind, inPlace: false, atMs: 0, outcome: null };
+  return patchMember(state, 3, member(3, { task }));
+}
+
+// A restarted agent is "unconfirmed" until the Raft leader has confirmed that its state is current, and "leaderless" if
+// that has failed.
+
+Deno.test("an agent with an unconfirmed state leaves a running server alone (R15)", () => {
+  assertEquals(allKindsOf(openState(), testView(2, { standing: "unconfirmed", server: cutStandby() })), ["idle"]);
+  assertEquals(allKindsOf(openState(), primaryTestView({ standing: "unconfirmed" })), ["idle"]);
 });
 
-Deno.test("a removed node stops its PostgreSQL, and does nothing else", () => {
+Deno.test("an agent with an unconfirmed state starts a standby only in its first round (R15)", () => {
+  const firstRound = testView(2, { standing: "unconfirmed", server: STOPPED, isFirst: true });
+  const laterRound = testView(2, { standing: "leaderless", server: STOPPED });
+
+  assertEquals(allKindsOf(openState(), firstRound), ["start"]);
+  assertEquals(allKindsOf(openState(), laterRound), ["idle"]);
+});
+
+Deno.test("a leaderless primary keeps the guard process that stops it if its agent dies (R8)", () => {
+  assertEquals(allKindsOf(openState(), primaryTestView({ standing: "leaderless" })), ["hold_guard", "idle"]);
+});
+
+Deno.test("a leaderless primary rejects clients after 7 s without a leader or a standby (R28)", () => {
+  const view = primaryTestView({ standing: "leaderless", sinceLeaderContactMs: 7000, unacknowledgedMs: 7000 });
+
+  assertEquals(allKindsOf(openState(), view), ["hold_guard", "close"]);
+});
+
+Deno.test("a removed node stops its server without any upkeep", () => {
   assertEquals(allKindsOf(openState(), testView(2, { standing: "removed", mayHaveOldData: true })), ["stop"]);
+});
+
+Deno.test("a removed node does not start its server", () => {
   assertEquals(allKindsOf(openState(), testView(2, { standing: "removed", server: STOPPED, isFirst: true })), ["idle"]);
 });
 
-Deno.test("a pledge, or the preparation of a promotion, is planned together with the next step", () => {
-  assertEquals(stepsOf(sealingState(), primaryTestView()), ["pledge", "stop"]);
+Deno.test("the old primary saves its pledge to leave its epoch and stops in the same round", () => {
+  assertEquals(mainKindsOf(sealingState(), primaryTestView()), ["pledge", "stop"]);
+});
 
+Deno.test("a winner promotes in the round that sets its synchronous standbys only if replay is done", () => {
   const granted = applyAccepted(sealingState(), grantCommand());
-  const winner = (replayDone: boolean): LocalView =>
-    testView(2, { saved: { pledge: 2, upstream: null }, server: cutStandby({ endLsn: 100, replayDone }) });
+  const saved = { pledge: 2, upstream: null };
+  const replayed = testView(2, { saved, server: cutStandby({ replayDone: true }) });
+  const replaying = testView(2, { saved, server: cutStandby({ replayDone: false }) });
 
-  assertEquals(stepsOf(granted, winner(true)), ["set_rule", "promote"]);
-  assertEquals(stepsOf(granted, winner(false)), ["set_rule"]);
+  assertEquals(mainKindsOf(granted, replayed), ["set_rule", "promote"]);
+  assertEquals(mainKindsOf(granted, replaying), ["set_rule"]);
 });
 
-Deno.test("a server that was promoted without a grant is marked and stopped on one observation (R33)", () => {
-  assertEquals(stepsOf(openState(), testView(2, { server: primaryServer({ timeline: 3 }) })), ["own", "stop"]);
+Deno.test("a standby that was promoted by hand is marked and stopped in the same round (R33)", () => {
+  const view = testView(2, { server: primaryServer({ timeline: 3 }) });
+
+  // The step "own" saves that the data belongs to no epoch.
+  assertEquals(mainKindsOf(openState(), view), ["own", "stop"]);
 });
 
-Deno.test("replaced data is deleted only while its successor streams, and no job runs (R29)", () => {
-  const drops = (view: LocalView): boolean =>
-    allKindsOf(openState(), patchView(view, { mayHaveOldData: true })).includes("drop_old_data");
-  assertEquals(drops(testView(2)), true);
-  assertEquals(drops(testView(2, { server: standby({ streaming: false }) })), false);
-  assertEquals(drops(testView(2, { job: { kind: "clone", epoch: 1 } })), false);
+Deno.test("data that a clone has replaced is deleted only once the clone streams (R29)", () => {
+  const connecting = testView(2, { mayHaveOldData: true, server: standby({ streaming: false }) });
+  const streaming = testView(2, { mayHaveOldData: true });
+
+  assertEquals(isPlanned("drop_old_data", openState(), connecting), false);
+  assertEquals(isPlanned("drop_old_data", openState(), streaming), true);
 });
 
-Deno.test("a standby is restarted for settings below the primary's, and once in an epoch if it is stuck (T30)", () => {
-  const state = openState();
-  assertEquals(stepsOf(state, testView(2, { server: standby({ pausedFor: ["max_connections"] }) })), ["stop"]);
-  assertEquals(stepsOf(state, testView(2, { stuckMs: 2999, noProgressMs: 3000 })), ["idle"]);
-  assertEquals(stepsOf(state, testView(2, { stuckMs: 3000, noProgressMs: 3000 })), ["stop_stuck"]);
-  assertEquals(stepsOf(state, testView(2, { stuckMs: 3000, noProgressMs: 0 })), ["idle"], "it replays the archive");
-  assertEquals(stepsOf(state, testView(2, { stuckMs: 3000, noProgressMs: 3000, restartedEpoch: 1 })), ["idle"]);
+Deno.test("replaced data is not deleted while a clone runs (R29)", () => {
+  const view = testView(2, { mayHaveOldData: true, job: { kind: "clone", epoch: 1 } });
+
+  assertEquals(isPlanned("drop_old_data", openState(), view), false);
+});
+
+Deno.test("a standby is restarted if replay has paused for a setting below the primary's (T30)", () => {
+  const view = testView(2, { server: standby({ pausedFor: ["max_connections"] }) });
+
+  assertEquals(mainKindsOf(openState(), view), ["stop"]);
+});
+
+Deno.test("a standby is restarted once it has been stuck for 3 s", () => {
+  assertEquals(mainKindsOf(openState(), testView(2, { stuckMs: 2999, noProgressMs: 3000 })), ["idle"]);
+  assertEquals(mainKindsOf(openState(), testView(2, { stuckMs: 3000, noProgressMs: 3000 })), ["stop_stuck"]);
+});
+
+Deno.test("a stuck standby is not restarted while its replay makes progress", () => {
+  assertEquals(mainKindsOf(openState(), testView(2, { stuckMs: 3000, noProgressMs: 0 })), ["idle"]);
+});
+
+Deno.test("a stuck standby is restarted only once per epoch", () => {
+  const view = testView(2, { stuckMs: 3000, noProgressMs: 3000, restartedEpoch: 1 });
+
+  assertEquals(mainKindsOf(openState(), view), ["idle"]);
 });
 
 Deno.test("manually paused replay is resumed only if the standby does not stream (T37)", () => {
-  const resumes = (streaming: boolean): boolean =>
-    allKindsOf(openState(), testView(2, { server: standby({ pausedFor: [], streaming }) })).includes("resume_replay");
-  assertEquals([resumes(true), resumes(false)], [false, true]);
+  // A pause that no setting has caused is a manual one.
+  const streaming = testView(2, { server: standby({ pausedFor: [], streaming: true }) });
+  const disconnected = testView(2, { server: standby({ pausedFor: [], streaming: false }) });
+
+  assertEquals(isPlanned("resume_replay", openState(), streaming), false);
+  assertEquals(isPlanned("resume_replay", openState(), disconnected), true);
 });
 
-Deno.test("a reinit is taken up before a clone begins, so that the node does not clone twice", () => {
-  const task = { number: 1, kind: "reinit", inPlace: false, atMs: 0, outcome: null } as const;
-  const stepsOf = (state: ClusterState, startedTask: number): string[] => {
-    const withTask = patchMember({ ...state, rules: [] }, 3, { ...present(state.members.get(3), "node 3"), task });
-    const view = testView(3, { data: { kind: "empty" }, server: { kind: "stopped" }, startedTask });
-    return plan(withTask, view).steps.map(({ kind }) => kind);
-  };
+Deno.test("a standby reconnects a stream that has been blocked for half of the 5 s failover_timeout (R40)", () => {
+  const blockedFor = (blockedMs: number) => testView(2, { server: standby({ blockedMs }) });
 
-  assertEquals(stepsOf(openState(), 0), ["idle"]);
-  assertEquals(stepsOf(openState(), 1), ["clone"]);
-  // The opening may wait for this clone, so the task does not wait for the opening (R21).
-  assertEquals(stepsOf(grantedState(), 0), ["idle"]);
-  assertEquals(stepsOf(grantedState(), 1), ["clone"]);
+  assertEquals(isPlanned("reconnect_stream", openState(), blockedFor(2499)), false);
+  assertEquals(isPlanned("reconnect_stream", openState(), blockedFor(2500)), true);
 });
 
-Deno.test("a restart aborts a running clone only if a reinit requested it", () => {
-  const task = { number: 2, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
-  const aborts = (state: ClusterState, { isReinit }: { isReinit: boolean }): boolean => {
-    const withTask = patchMember(state, 3, { ...present(state.members.get(3), "node 3"), task });
-    const job = { kind: "clone", epoch: newestEpoch(state) } as const;
-    return allKindsOf(
-      withTask,
-      testView(3, { job, stall: { ms: 0, isSourceLost: false }, reinit: isReinit ? "keep_old_data" : "none" }),
-    ).includes(
-      "abort_job",
-    );
-  };
+Deno.test("an empty node takes up a pending reinit before it clones, so that it does not clone twice (R21)", () => {
+  const beforeTask = testView(3, { data: EMPTY, server: STOPPED });
+  const inTask = testView(3, { data: EMPTY, server: STOPPED, startedTask: TASK_NUMBER });
 
-  assertEquals(aborts(openState(), { isReinit: true }), true);
-  assertEquals(aborts(openState(), { isReinit: false }), false);
-  assertEquals(aborts(grantedState(), { isReinit: true }), true);
+  for (const state of [openState({ rules: [] }), grantedState({ rules: [] })]) {
+    assertEquals(mainKindsOf(withTask(state, "reinit"), beforeTask), ["idle"]);
+    assertEquals(mainKindsOf(withTask(state, "reinit"), inTask), ["clone"]);
+  }
 });
 
-Deno.test("an operator's task comes last, and waits for the end of a change of primary", () => {
-  const task = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
-  const withTask = (state: ClusterState): ClusterState =>
-    patchMember(state, 3, { ...present(state.members.get(3), "node 3"), task });
+/** Node 3 during a clone that makes progress. */
+function cloningView(state: ClusterState, { isReinit }: { isReinit: boolean }): LocalView {
+  const job = { kind: "clone", epoch: newestEpoch(state) } as const;
+  return testView(3, { job, stall: { ms: 0, isSourceLost: false }, reinit: isReinit ? "keep_old_data" : "none" });
+}
 
-  assertEquals(allKindsOf(withTask(openState()), testView(3)).at(-1), "run_task");
-  assertEquals(allKindsOf(withTask(grantedState()), testView(3)).includes("run_task"), false);
+Deno.test("a restart aborts a running clone only if that is a reinit", () => {
+  const state = withTask(openState(), "restart");
+
+  assertEquals(isPlanned("abort_job", state, cloningView(state, { isReinit: true })), true);
+  assertEquals(isPlanned("abort_job", state, cloningView(state, { isReinit: false })), false);
 });
 
-Deno.test("a standby reconnects a stream that has been blocked for half of failover_timeout (R40)", () => {
-  const reconnects = (blockedMs: number): boolean =>
-    allKindsOf(openState(), testView(2, { server: standby({ blockedMs }) })).includes("reconnect_stream");
-  assertEquals([reconnects(2499), reconnects(2500)], [false, true]);
+Deno.test("a restart aborts a reinit even during a failover", () => {
+  const state = withTask(grantedState(), "restart");
+
+  assertEquals(isPlanned("abort_job", state, cloningView(state, { isReinit: true })), true);
+});
+
+Deno.test("an operator's task runs after all other steps", () => {
+  const kinds = allKindsOf(withTask(openState(), "restart"), testView(3));
+
+  assertEquals(kinds.at(-1), "run_task");
+});
+
+Deno.test("an operator's restart waits for the end of a failover", () => {
+  assertEquals(isPlanned("run_task", withTask(grantedState(), "restart"), testView(3)), false);
 });

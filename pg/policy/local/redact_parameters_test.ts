@@ -1,30 +1,44 @@
+// PostgreSQL quotes a parameter value that it rejects. Such a message reaches users who may not read the values.
+
 import { assertEquals } from "@std/assert";
 import { openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { redactParameterValues } from "./redact.ts";
+import type { ClusterState } from "../../cluster/mod.ts";
 
-Deno.test("redactParameterValues() removes only parameter values from a server's message", () => {
-  const base = {
-    version: 1,
+/** A cluster whose configuration has had these sets of parameters, oldest first. */
+function configuredWith(...versions: Record<string, string>[]): ClusterState {
+  const configs = versions.map((parameters, i) => ({
+    version: i + 1,
+    parameters,
     cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
     hba: [],
     author: "",
     comment: "",
     atMs: 0,
-  } as const;
-  const state = openState({
-    configs: [
-      { ...base, parameters: { "app.key": "secret", "work_mem": "4MB" } },
-      { ...base, version: 2, parameters: { "app.key": "secret two", shared_preload_libraries: "pgaudit" } },
-    ],
-  });
+  } as const));
+  return openState({ configs });
+}
 
-  assertEquals(redactParameterValues(state, null), null);
-  assertEquals(
-    redactParameterValues(state, 'invalid value for "app.key": "secret two", not "secret"'),
-    'invalid value for "app.key": "…", not "…"',
-  );
+Deno.test("redactParameterValues() removes the values of all versions, even if one contains another", () => {
+  const state = configuredWith({ "app.key": "secret" }, { "app.key": "secret two" });
 
-  // The values of harmless parameters stay readable.
+  const message = redactParameterValues(state, 'invalid value for "app.key": "secret two", not "secret"');
+
+  assertEquals(message, 'invalid value for "app.key": "…", not "…"');
+});
+
+Deno.test("redactParameterValues() keeps a value that is too short to be a secret", () => {
+  const state = configuredWith({ work_mem: "4MB" });
+
   assertEquals(redactParameterValues(state, "4MB is too much"), "4MB is too much");
+});
+
+Deno.test("redactParameterValues() keeps the name of a preloaded library", () => {
+  const state = configuredWith({ shared_preload_libraries: "pgaudit" });
+
   assertEquals(redactParameterValues(state, "could not load pgaudit.so"), "could not load pgaudit.so");
+});
+
+Deno.test("redactParameterValues() returns null if there is no message", () => {
+  assertEquals(redactParameterValues(configuredWith({ "app.key": "secret" }), null), null);
 });

@@ -1,24 +1,14 @@
-// Tests what an agent reports to the Raft leader: whether it is sealed, its WAL position, and a failure of its primary.
-// `sealed` is the epoch that a node has sealed for, or 0.
+// Tests what a node's agent reports to the Raft leader.
 //
-// `testView(id, patch)` is what the agent of a standby observes locally, and `cutStandby()` is a standby without an
-// upstream. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2.
-// `copy(id)` identifies a node's data directory (incarnation 10 * id by default), and `rule(standbys, k)` is a sync
-// rule. The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of
-// docs/internals/rules.md.
+// An epoch is the term of one primary: node 1 is that of epoch 1. In a failover, a node first saves a pledge to follow
+// no older epoch. It is sealed once it can receive no more WAL, so that its position is final. An incarnation is the ID
+// of a data directory. A view is what an agent observes locally: by default a standby that streams from node 1, with
+// WAL up to LSN 100. `cutStandby()` is a standby whose WAL receiver is stopped.
 
 import { assertEquals } from "@std/assert";
 import { attemptCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
-import {
-  applyAccepted,
-  copy,
-  grantAt,
-  grantCommand,
-  grantedState,
-  openState,
-  rule,
-  sealingState,
-} from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { applyAccepted, grantedState, openState, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { EMPTY, STOPPED, UNUSABLE } from "../../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
   primaryServer,
@@ -27,298 +17,202 @@ import {
   testView,
   type ViewPatch,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import type { AgentReport } from "../report/agent_report.ts";
-import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "./durable_state.ts";
-import { awaitsStandbys, primaryFailureOf } from "./local_failure.ts";
-import { isFenced } from "./plan_primary.ts";
+import { UNGRANTED } from "./local_data.ts";
 import { isSealed } from "./plan_sealing.ts";
 import { reportOf } from "./report_of.ts";
-import type { ServerView } from "./server_view.ts";
-import type { LocalView, OpenFailure } from "./view.ts";
+import type { LocalView } from "./view.ts";
 
-/** Node 2's report during the attempt on epoch 2. By default it has pledged and has no upstream. */
-function sealingReport(patch: ViewPatch = {}, state = sealingState()): Pick<AgentReport, "sealed" | "position"> {
-  const view = testView(2, { server: cutStandby(), ...patch, saved: { pledge: 2, upstream: null, ...patch.saved } });
-  const { sealed, position } = reportOf(state, view);
-  assertEquals(isSealed(state, view), sealed > 0);
-  return { sealed, position };
+/** A report's `sealed` is the epoch that the node has sealed for, or this. */
+const NOT_SEALED = 0;
+
+const STARTING = { kind: "starting" } as const;
+const OLD_UPSTREAM = { id: 1, epoch: 1 };
+
+/** The end of a server's WAL files. If they are short, they end before the data is consistent. */
+const WAL_END = { lsn: 70, timeline: 2, isShort: false };
+
+/** Node 2 in the failover to epoch 2. By default it has pledged and disconnected. */
+function sealingView(patch: ViewPatch = {}): LocalView {
+  return testView(2, { server: cutStandby(), ...patch, saved: { pledge: 2, upstream: null, ...patch.saved } });
 }
 
-Deno.test("a member is sealed once it has pledged and can receive no more WAL (R12, T13)", () => {
-  const cases: readonly [ViewPatch, number][] = [
-    [{}, 2],
-    [{ saved: { pledge: 1 } }, 0],
-    [{ saved: { upstream: { id: 1, epoch: 1 } } }, 0],
-    [{ server: standby() }, 0],
-    [{ server: cutStandby({ receiver: true }) }, 0],
-    [{ server: primaryServer() }, 0],
-    [{ server: { kind: "starting" } }, 0],
-    [{ server: { kind: "stopped" } }, 0],
-    [{ server: { kind: "leftovers" } }, 0],
-    [{ server: { kind: "hung", detail: "" } }, 0],
-    [{ job: { kind: "initialize", epoch: 1 } }, 0],
-    [{ data: { kind: "empty" } }, 0],
-    [{ data: { kind: "unusable", why: "" } }, 0],
-    [{ saved: { incarnation: null } }, 0],
-  ];
-
-  for (const [patch, sealed] of cases) {
-    assertEquals(sealingReport(patch).sealed, sealed, JSON.stringify(patch));
-  }
-
-  assertEquals(sealingReport({}, openState()).sealed, 0);
-});
-
-Deno.test("a data directory that is being rewound or cloned seals only for epochs that it never followed (R2, R12, R29)", () => {
-  const rewound = { epoch: 2, followed: 1, rewound: 2 };
-  const starting = { kind: "starting" } as const;
-  const unusable = { kind: "unusable", why: "A rewind broke" } as const;
-  const stopped = { kind: "stopped" } as const;
-  const sealReport = (patch: ViewPatch): unknown => {
-    const view = testView(3, { server: cutStandby(), ...patch, saved: { pledge: 3, upstream: null, ...patch.saved } });
-    const state = applyAccepted(
-      grantedState({ phase: { kind: "open", epoch: 2, switchover: null } }),
-      attemptCommand({ epoch: 3, expected: { kind: "open", epoch: 2 } }),
-    );
-    const { sealed, position, incarnation, followed } = reportOf(state, view);
-
-    assertEquals(isSealed(state, view), false);
-
-    return sealed > 0 ? [position, incarnation, followed] : null;
-  };
-  // The position, the incarnation, and the last epoch that it followed.
-  const sealedWithoutPosition = [null, 30, 1];
-
-  assertEquals(sealReport({ job: { kind: "rewind", epoch: 2 } }), sealedWithoutPosition);
-  assertEquals(sealReport({ job: { kind: "clone", epoch: 2 } }), sealedWithoutPosition);
-  assertEquals(sealReport({ data: unusable, server: stopped }), sealedWithoutPosition);
-  assertEquals(sealReport({ saved: rewound, server: starting }), sealedWithoutPosition);
-
-  // It does not seal if it may still receive WAL, if its identity or history is unknown, or before its pledge.
-  const upstream = { id: 2, epoch: 2 };
-  assertEquals(sealReport({ saved: { ...rewound, upstream }, server: starting }), null);
-  assertEquals(sealReport({ server: starting }), null);
-  assertEquals(sealReport({ data: unusable }), null);
-
-  const broken = { data: unusable, server: stopped };
-  assertEquals(sealReport({ ...broken, saved: { incarnation: null } }), null);
-  assertEquals(sealReport({ ...broken, saved: { epoch: -1 } }), null);
-  assertEquals(sealReport({ ...broken, saved: { pledge: 2 } }), null);
-});
-
-Deno.test("a data directory keeps its incarnation while it rejoins, unless it is the primary (R2, R7)", () => {
-  const job = { kind: "rewind", epoch: 1 } as const;
-  const incarnationOf = (view: LocalView): number | null => reportOf(openState(), view).incarnation;
-
-  assertEquals(incarnationOf(testView(2, { job, saved: { upstream: null } })), 20);
-
-  const wiped = { data: { kind: "empty" }, server: { kind: "stopped" } } as const;
-  assertEquals(incarnationOf(primaryTestView(wiped)), null);
-});
-
-Deno.test("a pledge never decreases, and a rewound data directory has not followed yet (R12, R29)", () => {
-  const epochAndFollowed = (saved: DurableState): number[] => [saved.epoch, saved.followed];
-  const first = patchDurableState(EMPTY_DURABLE_STATE, { incarnation: 7, epoch: 1 });
-
-  assertEquals(epochAndFollowed(first), [1, 1]);
-
-  const rewound = patchDurableState(first, { epoch: 3, rewound: 3 });
-  assertEquals(epochAndFollowed(rewound), [3, 1]);
-
-  const upstream = { id: 2, epoch: 3 };
-  assertEquals(epochAndFollowed(patchDurableState(rewound, { upstream })), [3, 1]);
-
-  const consistent = patchDurableState(rewound, { rewound: 0 });
-  assertEquals(epochAndFollowed(patchDurableState(consistent, { epoch: 3, upstream })), [3, 3]);
-  assertEquals(epochAndFollowed(patchDurableState(rewound, { rewound: 0 })), [3, 1]);
-  assertEquals(epochAndFollowed(patchDurableState(rewound, { epoch: -1 })), [-1, 1]);
-  assertEquals(epochAndFollowed(patchDurableState(rewound, { incarnation: 8, epoch: 2 })), [2, 2]);
-
-  const pledged = patchDurableState(first, { pledge: 5 });
-  assertEquals(patchDurableState(pledged, { pledge: 4 }).pledge, 5);
-});
-
-Deno.test("a standby is sealed once its files have shown the end of its WAL, whatever it has replayed (R13, R37)", () => {
-  const replaying = cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false });
-  assertEquals(sealingReport({ server: { ...replaying, isEndKnown: false } }).sealed, 0);
-  assertEquals(sealingReport({ server: { ...replaying, unanswered: "A lock" } }), {
-    sealed: 2,
-    position: { epoch: 1, lsn: 90 },
-  });
-});
-
-Deno.test("flushed WAL counts toward the position before it is replayed (R13)", () => {
-  const behind = cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false });
-  assertEquals(sealingReport({ server: behind }), { sealed: 2, position: { epoch: 1, lsn: 90 } });
-});
-
-Deno.test("a stopped or starting server is sealed by its WAL files, unless they may grow or are unusable (R12, R37)", () => {
-  const end = { lsn: 70, timeline: 2, isShort: false };
-  const sealed = { sealed: 2, position: { epoch: 1, lsn: 70 } };
-
-  assertEquals(sealingReport({ server: { kind: "stopped", end } }), sealed);
-  assertEquals(sealingReport({ server: { kind: "starting", end } }), sealed);
-
-  const unsealed: ViewPatch[] = [
-    { server: { kind: "stopped" } },
-    { server: { kind: "starting", end, receiver: true } },
-    { server: { kind: "starting", end: { ...end, isShort: true } } },
-    { server: { kind: "stopped", end }, failedStarts: 1 },
-    { server: { kind: "stopped", end }, saved: { upstream: { id: 1, epoch: 1 } } },
-  ];
-
-  for (const patch of unsealed) assertEquals(sealingReport(patch).sealed, 0);
-});
-
-Deno.test("only data of this cluster with its own incarnation has a position (R3, R34)", () => {
-  const position = (patch: ViewPatch): AgentReport["position"] => reportOf(openState(), testView(2, patch)).position;
-  assertEquals(position({}), { epoch: 1, lsn: 100 });
-  assertEquals(position({ job: { kind: "clone", epoch: 1 } }), null);
-  assertEquals(position({ saved: { incarnation: null } }), null);
-  assertEquals(position({ data: { kind: "empty" } }), null);
-
-  const data = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: null } as const;
-  assertEquals(position({ data }), null);
-  assertEquals(reportOf(openState(), testView(2, { data })).state, "failed");
-});
-
-Deno.test("a member reports that it needs a clone, an unreachable upstream, and a failed step (R4)", () => {
-  const broken = testView(2, { server: standby({ streaming: false }), upstreamOldestLsn: 500 });
-  assertEquals(reportOf(openState(), broken).needsClone, true);
-  assertEquals(reportOf(openState(), testView(2)).needsClone, false);
-  // A streaming standby has no trouble to report.
-  assertEquals(reportOf(openState(), testView(2)).trouble, null);
-
-  const waiting = testView(2, { server: standby({ streaming: false }) });
-  assertEquals(reportOf(openState(), waiting).trouble, { kind: "unreached", member: 1 });
-
-  const failing = testView(2, { failedSteps: 1, stepError: "No space left" });
-  assertEquals(reportOf(openState(), failing).trouble, { kind: "error", text: "No space left" });
-});
-
-Deno.test("the primary's agent reports a failure when its server stops or fails (R7 a, R24)", () => {
-  const failureReason = (patch: ViewPatch): string | null =>
-    primaryFailureOf(openState(), primaryTestView(patch))?.reason ?? null;
-  assertEquals(failureReason({}), null);
-  assertEquals(failureReason({ server: { kind: "stopped" } }), "postmaster_exited");
-  assertEquals(failureReason({ server: { kind: "leftovers" } }), "postmaster_exited");
-  assertEquals(failureReason({ server: { kind: "starting" } }), "postmaster_exited");
-  assertEquals(failureReason({ server: cutStandby() }), "postmaster_exited");
-  assertEquals(failureReason({ server: primaryServer({ unanswered: "A lock" }) }), null);
-  assertEquals(failureReason({ server: { kind: "stopped" }, isShutDownExternally: true }), "shut_down");
-  // Its disk is a snapshot from before its promotion.
-  assertEquals(failureReason({ server: cutStandby(), saved: { epoch: 0 } }), "postmaster_exited");
-
-  const failing = { reason: "disk_full", detail: "" } as const;
-  assertEquals(failureReason({ server: primaryServer({ failing }) }), "disk_full");
-  assertEquals(primaryFailureOf(openState(), testView(2)), null);
-  assertEquals(primaryFailureOf(sealingState(), primaryTestView()), null);
-
-  const other = { incarnation: 11 };
-  assertEquals(failureReason({ server: { kind: "stopped" }, saved: other }), null);
-});
-
-Deno.test("a takeover fails after three errors, 15 s without progress, or a stop right after the promotion (R21)", () => {
-  const granted = applyAccepted(sealingState(), grantCommand());
-  const reason = (patch: ViewPatch): string | null =>
-    primaryFailureOf(
-      granted,
-      testView(2, { server: cutStandby(), ...patch, saved: { pledge: 2, upstream: null, ...patch.saved } }),
-    )?.reason ?? null;
-
-  assertEquals(reason({}), null);
-  assertEquals(reason({ server: { kind: "stopped" } }), null);
-  assertEquals(reason({ openFailure: failed(2, 0) }), null);
-  assertEquals(reason({ openFailure: failed(3, 0) }), "open_failed");
-  assertEquals(reason({ noProgressMs: 14_999 }), null);
-  assertEquals(reason({ noProgressMs: 15_000 }), "open_failed");
-
-  const promoted = cutStandby({ timeline: 3 });
-  assertEquals(reason({ server: promoted }), "takeover_failed");
-
-  const stopped = testView(2, { server: { kind: "stopped" }, saved: { pledge: 2, epoch: 2, upstream: null } });
-  assertEquals(primaryFailureOf(grantedState(), stopped)?.reason, "postmaster_exited");
-});
-
-/** `count` failed tries to open within `sinceMs`. The default cause is the SQLSTATE of a refused login. */
-function failed(count: number, sinceMs: number, cause = "28000"): OpenFailure {
-  return { count, sinceMs, cause, message: "It has failed", isRetryDue: true };
+/** Asserts that a node is sealed for epoch 2, with WAL of epoch 1 up to `lsn`. */
+function assertSealedAt(view: LocalView, lsn: number): void {
+  const { sealed, position } = reportOf(sealingState(), view);
+  assertEquals(sealed, 2);
+  assertEquals(position, { epoch: 1, lsn });
+  assertEquals(isSealed(sealingState(), view), true);
 }
 
-Deno.test("a failing barrier fails the takeover after 5 s, and a slow one after 60 s (R20, R49)", () => {
-  const reason = (openFailure: OpenFailure): string | null =>
-    primaryFailureOf(
-      grantedState(),
-      testView(2, {
-        openFailure,
-        server: primaryServer({ timeline: 3 }),
-        saved: { pledge: 2, epoch: 2, upstream: null },
-      }),
-    )?.reason ?? null;
-  assertEquals(reason(failed(2, 5000)), null);
-  assertEquals(reason(failed(30, 4999)), null);
-  assertEquals(reason(failed(3, 5000)), "open_failed");
-  assertEquals(reason(failed(30, 59_999, "timeout")), null);
-  assertEquals(reason(failed(30, 60_000, "timeout")), "open_failed");
+function assertNotSealed(view: LocalView, state = sealingState()): void {
+  assertEquals(reportOf(state, view).sealed, NOT_SEALED);
+  assertEquals(isSealed(state, view), false);
+}
+
+Deno.test("a standby is sealed once it has pledged and disconnected (R12, T13)", () => {
+  assertSealedAt(sealingView(), 100);
 });
 
-Deno.test("a barrier's failure does not count while too few standbys stream, as when they clone (R21)", () => {
-  const awaits = (streaming: boolean, unanswered: string | null = null): boolean =>
-    awaitsStandbys(
-      grantedState(),
-      primaryServer({ unanswered, standbys: [{ copy: copy(3), streaming, flushLsn: 100 }] }),
-    );
-  assertEquals([awaits(true), awaits(false), awaits(false, "The login is refused")], [false, true, false]);
+Deno.test("a standby is sealed at the end of its flushed WAL, before it has replayed it (R13)", () => {
+  const server = cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false });
+
+  assertSealedAt(sealingView({ server }), 90);
 });
 
-Deno.test("a winner takes over only with the very WAL that was granted (R13, R38)", () => {
-  // Node 2 followed epoch 2 but received none of its WAL, and was granted epoch 3 at LSN 90 of epoch 1.
-  const state = openState({
-    grants: [
-      grantAt(1),
-      grantAt(2, { winner: copy(3), startLsn: 90 }),
-      grantAt(3, { winner: copy(2), parent: 1, startLsn: 90, timeline: 4, promoted: false }),
-    ],
-    phase: { kind: "granted", epoch: 3 },
+Deno.test("a standby is sealed even if it does not answer queries (R37)", () => {
+  const server = cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false, unanswered: "A lock" });
+
+  assertSealedAt(sealingView({ server }), 90);
+});
+
+Deno.test("a stopped server is sealed at the end of its WAL files (R12, R37)", () => {
+  assertSealedAt(sealingView({ server: { ...STOPPED, end: WAL_END } }), WAL_END.lsn);
+});
+
+Deno.test("a starting server is sealed at the end of its WAL files (R12, R37)", () => {
+  assertSealedAt(sealingView({ server: { ...STARTING, end: WAL_END } }), WAL_END.lsn);
+});
+
+Deno.test("a node is not sealed outside a failover (R12)", () => {
+  assertNotSealed(sealingView(), openState());
+});
+
+const UNSEALED_CASES: Record<string, ViewPatch> = {
+  "before it has pledged": { saved: { pledge: 1 } },
+  "while it has a saved upstream": { saved: { upstream: OLD_UPSTREAM } },
+  "while it streams": { server: standby() },
+  "while its WAL receiver runs": { server: cutStandby({ receiver: true }) },
+  "while it is a primary": { server: primaryServer() },
+  "as a standby whose end of WAL is unknown": {
+    server: cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false, isEndKnown: false }),
+  },
+  "while it starts and its end of WAL is unknown": { server: STARTING },
+  "while it starts with a WAL receiver": { server: { ...STARTING, end: WAL_END, receiver: true } },
+  "if its WAL ends before its data is consistent": { server: { ...STARTING, end: { ...WAL_END, isShort: true } } },
+  "while it is stopped and its end of WAL is unknown": { server: STOPPED },
+  "while it is stopped after a failed start": { server: { ...STOPPED, end: WAL_END }, failedStarts: 1 },
+  "while it is stopped with a saved upstream": {
+    server: { ...STOPPED, end: WAL_END },
+    saved: { upstream: OLD_UPSTREAM },
+  },
+  "while children of a dead postmaster remain": { server: { kind: "leftovers" } },
+  "while its server hangs": { server: { kind: "hung", detail: "" } },
+  "while it creates a database": { job: { kind: "initialize", epoch: 1 } },
+  "with an empty data directory": { data: EMPTY },
+  "with an unusable data directory": { data: UNUSABLE },
+  "without an incarnation": { saved: { incarnation: null } },
+};
+
+for (const [condition, patch] of Object.entries(UNSEALED_CASES)) {
+  Deno.test(`a node is not sealed ${condition} (R12, T13)`, () => {
+    assertNotSealed(sealingView(patch));
   });
-  const reason = (server: ServerView): string | null =>
-    primaryFailureOf(state, testView(2, { server, saved: { pledge: 3, epoch: 2, upstream: null } }))?.reason ?? null;
+}
 
-  assertEquals(reason(cutStandby({ endLsn: 90, replayLsn: 80 })), null);
-  assertEquals(reason(cutStandby({ endLsn: 80, replayLsn: 80 })), "takeover_failed");
+// Below, the primary of epoch 2 has failed too, while node 3 was being rebuilt to follow it. Node 3 has no WAL
+// position, but can still report the last epoch that it followed: it has confirmed no commit of a later one.
+const SECOND_FAILOVER = applyAccepted(
+  grantedState({ phase: { kind: "open", epoch: 2, switchover: null } }),
+  attemptCommand({ epoch: 3, expected: { kind: "open", epoch: 2 } }),
+);
+const REWOUND_TO_EPOCH_2 = { epoch: 2, followed: 1, rewound: 2 };
+const BROKEN = { data: UNUSABLE, server: STOPPED };
 
-  // A promotion that came late has made it longer than what was granted.
-  const grown = cutStandby({ endLsn: 195, replayLsn: 195 });
-  assertEquals(reason(grown), "takeover_failed");
+function rebuildingView(patch: ViewPatch): LocalView {
+  return testView(3, { server: cutStandby(), ...patch, saved: { pledge: 3, upstream: null, ...patch.saved } });
+}
+
+const SEALED_WITHOUT_POSITION: Record<string, ViewPatch> = {
+  "during a rewind": { job: { kind: "rewind", epoch: 2 } },
+  "during a clone": { job: { kind: "clone", epoch: 2 } },
+  "after an interrupted rewind": BROKEN,
+  "while it recovers from a rewind": { saved: REWOUND_TO_EPOCH_2, server: STARTING },
+};
+
+for (const [condition, patch] of Object.entries(SEALED_WITHOUT_POSITION)) {
+  Deno.test(`a node seals with its last epoch instead of a position ${condition} (R2, R12, R29)`, () => {
+    const view = rebuildingView(patch);
+
+    const report = reportOf(SECOND_FAILOVER, view);
+
+    assertEquals(report.sealed, 3);
+    assertEquals(report.position, null);
+    assertEquals(report.followed, 1);
+    assertEquals(report.incarnation, 30);
+    assertEquals(isSealed(SECOND_FAILOVER, view), false, "isSealed() requires a position");
+  });
+}
+
+const UNSEALED_WITHOUT_POSITION: Record<string, ViewPatch> = {
+  "while it may stream after its rewind": {
+    saved: { ...REWOUND_TO_EPOCH_2, upstream: { id: 2, epoch: 2 } },
+    server: STARTING,
+  },
+  "during an ordinary start": { server: STARTING },
+  "while a server runs on its unusable data": { data: UNUSABLE },
+  "if it has no incarnation": { ...BROKEN, saved: { incarnation: null } },
+  "if it was promoted by hand": { ...BROKEN, saved: { epoch: UNGRANTED } },
+  "before it has pledged": { ...BROKEN, saved: { pledge: 2 } },
+};
+
+for (const [condition, patch] of Object.entries(UNSEALED_WITHOUT_POSITION)) {
+  Deno.test(`a node without a position is not sealed ${condition} (R2, R12, R29)`, () => {
+    assertNotSealed(rebuildingView(patch), SECOND_FAILOVER);
+  });
+}
+
+Deno.test("a standby keeps its incarnation during a rewind (R2)", () => {
+  const view = testView(2, { job: { kind: "rewind", epoch: 1 }, saved: { incarnation: 20, upstream: null } });
+
+  assertEquals(reportOf(openState(), view).incarnation, 20);
 });
 
-Deno.test("a primary fences itself only if it has lost both the leader and its standbys (R28, R30)", () => {
-  const fenced = (sinceLeaderContactMs: number, unacknowledgedMs: number, state = openState()): boolean => {
-    const view: LocalView = primaryTestView({ sinceLeaderContactMs, unacknowledgedMs });
-    return isFenced(state, view);
-  };
+Deno.test("a wiped primary reports no incarnation (R7)", () => {
+  const view = primaryTestView({ data: EMPTY, server: STOPPED });
 
-  assertEquals(fenced(7000, 7000), true);
-  assertEquals(fenced(6999, 9000), false);
-  assertEquals(fenced(9000, 6999), false);
-
-  const alone = openState({ rules: [rule([], 0)] });
-  assertEquals(fenced(9000, 9000, alone), false);
-
-  const off = openState({ rules: [rule([], 0)], mode: "off" });
-  assertEquals(fenced(900_000, 900_000, off), false);
+  assertEquals(reportOf(openState(), view).incarnation, null);
 });
 
-Deno.test("a data directory counts as a standby until it enters another epoch or is replaced (R14)", () => {
-  const following = patchDurableState(EMPTY_DURABLE_STATE, { incarnation: 7, epoch: 1, isStandby: true });
-  const cases: [string, Partial<DurableState>, boolean][] = [
-    ["it seals", { upstream: null, pledge: 2 }, true],
-    ["it follows the next primary", { epoch: 2, isStandby: true }, true],
-    ["it wins", { epoch: 2 }, false],
-    ["it is replaced", { incarnation: null }, false],
-  ];
+Deno.test("a streaming standby reports its position", () => {
+  assertEquals(reportOf(openState(), testView(2)).position, { epoch: 1, lsn: 100 });
+});
 
-  for (const [name, patch, expected] of cases) {
-    assertEquals(patchDurableState(following, patch).isStandby === true, expected, name);
-  }
+Deno.test("a node without a complete data directory of its own reports no position (R3)", () => {
+  assertEquals(reportOf(openState(), testView(2, { job: { kind: "clone", epoch: 1 } })).position, null);
+  assertEquals(reportOf(openState(), testView(2, { saved: { incarnation: null } })).position, null);
+  assertEquals(reportOf(openState(), testView(2, { data: EMPTY })).position, null);
+});
+
+Deno.test("a node with another cluster's database reports itself as failed, without a position (R34)", () => {
+  const foreign = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: null } as const;
+
+  const { state, position } = reportOf(openState(), testView(2, { data: foreign }));
+
+  assertEquals(state, "failed");
+  assertEquals(position, null);
+});
+
+Deno.test("a streaming standby reports no problem", () => {
+  const { needsClone, trouble } = reportOf(openState(), testView(2));
+
+  assertEquals(needsClone, false);
+  assertEquals(trouble, null);
+});
+
+Deno.test("a standby reports that it needs a clone if its upstream has removed the next WAL (R4)", () => {
+  const view = testView(2, { server: standby({ streaming: false, endLsn: 100 }), upstreamOldestLsn: 500 });
+
+  assertEquals(reportOf(openState(), view).needsClone, true);
+});
+
+Deno.test("a standby that does not stream reports its upstream as unreachable", () => {
+  const view = testView(2, { server: standby({ streaming: false }) });
+
+  assertEquals(reportOf(openState(), view).trouble, { kind: "unreached", member: 1 });
+});
+
+Deno.test("a node reports the error of a failed step", () => {
+  const view = testView(2, { failedSteps: 1, stepError: "No space left" });
+
+  assertEquals(reportOf(openState(), view).trouble, { kind: "error", text: "No space left" });
 });

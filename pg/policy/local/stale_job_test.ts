@@ -1,34 +1,50 @@
-// Tests when a clone or rewind without progress is aborted. The third argument of `isJobStale()` is the time without
-// progress in milliseconds.
-//
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. The protocol's
-// terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Tests when a job, such as a clone or a rewind, is aborted for making no progress. An epoch is the term of one
+// primary, and a job has the epoch in which it began.
 
 import { assertEquals } from "@std/assert";
 import { grantedState, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { isJobStale } from "./stale_job.ts";
 
-Deno.test("a stalled clone or rewind is aborted after 10 s if its source is outdated or in doubt", () => {
+const IN_EPOCH_2 = grantedState();
+const TEN_SECONDS_MS = 10_000;
+const MINUTE_MS = 60_000;
+const HOUR_MS = 3_600_000;
+
+Deno.test("a clone from a former primary is aborted after 10 s without progress", () => {
   const clone = { kind: "clone", epoch: 1 } as const;
-  const inEpoch2 = grantedState();
 
-  assertEquals(isJobStale(inEpoch2, clone, 10_000), true);
-  assertEquals(isJobStale(inEpoch2, clone, 9_999), false);
-  assertEquals(isJobStale(inEpoch2, { ...clone, kind: "rewind" }, 10_000), true);
+  assertEquals(isJobStale(IN_EPOCH_2, clone, TEN_SECONDS_MS - 1), false);
+  assertEquals(isJobStale(IN_EPOCH_2, clone, TEN_SECONDS_MS), true);
+});
 
-  // A job of the current epoch is aborted this early only if its source is in doubt.
-  assertEquals(isJobStale(inEpoch2, { ...clone, epoch: 2 }, 60_000), false);
-  assertEquals(isJobStale(inEpoch2, { ...clone, epoch: 2 }, 10_000, { isDoubted: true }), true);
-  assertEquals(isJobStale(inEpoch2, { ...clone, epoch: 2 }, 9_999, { isDoubted: true }), false);
+Deno.test("a rewind from a former primary is aborted after 10 s without progress", () => {
+  assertEquals(isJobStale(IN_EPOCH_2, { kind: "rewind", epoch: 1 }, TEN_SECONDS_MS), true);
+});
 
-  // There is no newer primary yet, and an adoption has no source.
-  assertEquals(isJobStale(sealingState(), clone, 60_000), false);
+Deno.test("a stalled clone from the current primary is not aborted, since a retry would do no better", () => {
+  assertEquals(isJobStale(IN_EPOCH_2, { kind: "clone", epoch: 2 }, MINUTE_MS), false);
+});
 
-  const adopting = { kind: "adopt", epoch: 0 } as const;
-  assertEquals(isJobStale(inEpoch2, adopting, 60_000), false);
+Deno.test("a clone of the current epoch is aborted after 10 s without progress if its source is in doubt", () => {
+  const clone = { kind: "clone", epoch: 2 } as const;
+
+  assertEquals(isJobStale(IN_EPOCH_2, clone, TEN_SECONDS_MS - 1, { isDoubted: true }), false);
+  assertEquals(isJobStale(IN_EPOCH_2, clone, TEN_SECONDS_MS, { isDoubted: true }), true);
 });
 
 Deno.test("a rewind from the current primary is aborted after an hour without progress", () => {
   const rewind = { kind: "rewind", epoch: 2 } as const;
-  assertEquals([3_599_999, 3_600_000].map((ms) => isJobStale(grantedState(), rewind, ms)), [false, true]);
+
+  assertEquals(isJobStale(IN_EPOCH_2, rewind, HOUR_MS - 1), false);
+  assertEquals(isJobStale(IN_EPOCH_2, rewind, HOUR_MS), true);
+});
+
+Deno.test("a stalled clone is not aborted while there is no primary to retry from", () => {
+  const duringFailover = sealingState();
+
+  assertEquals(isJobStale(duringFailover, { kind: "clone", epoch: 1 }, MINUTE_MS), false);
+});
+
+Deno.test("the adoption of an existing database has no source, and is not aborted", () => {
+  assertEquals(isJobStale(IN_EPOCH_2, { kind: "adopt", epoch: 0 }, MINUTE_MS), false);
 });
