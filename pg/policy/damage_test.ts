@@ -1,11 +1,9 @@
 // Tests that a failover does not choose a node that may have lost WAL, for example to a damaged disk.
 //
-// `membersSealedAt()` maps node IDs to their final LSNs. `outcome()` returns the leader's command and the node that it
-// selects, or what the leader waits for and null. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and
-// 3, and node 2 wins epoch 2. `copy(id)` identifies a node's data directory (incarnation 10 * id by default).
-// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
-// been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms (epoch, seal, grant,
-// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Node 1 was the primary, and each commit waited for one of its standbys, nodes 2 and 3. In a failover, a node seals:
+// it stops receiving WAL and reports its final LSN. `membersSealedAt()` maps node IDs to those LSNs. The Raft leader
+// then grants the next epoch (the term of a primary) to one node. The flushed position is an LSN that the cluster has
+// recorded as flushed by a synchronous standby.
 
 import { assert, assertEquals } from "@std/assert";
 import { describeLoss } from "../../server/ha/history_messages.ts";
@@ -27,22 +25,20 @@ import {
   sealedReport,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import {
-  membersSealedAt,
-  type ObservedMembers,
-  outcome,
-  type SealingOutcome,
-} from "../../tests/kits/pg/policy/sealing_kit.ts";
+import { membersSealedAt, type ObservedMembers, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import type { AttemptKind, ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+/** The report of a server that is still in crash recovery. */
 const RECOVERING = { role: "none" } as const;
+
+/** A node whose process exited 5 s ago. */
 const DOWN = unheard("gone", 5000);
 
-/** A failover in progress, in which standbys are known to have flushed WAL up to `lsn`. */
+/** A failover with the flushed position `lsn`. */
 function flushedTo(lsn: number, attempt: AttemptKind = { kind: "automatic" }): ClusterState {
   return sealingState({
     flushed: { epoch: 1, lsn, atMs: 0 },
@@ -50,105 +46,134 @@ function flushedTo(lsn: number, attempt: AttemptKind = { kind: "automatic" }): C
   });
 }
 
-Deno.test("an old primary does not win on its own report while another member may have more WAL (R38)", () => {
-  // The old primary, node 1, ends at LSN 90. The rows vary the state of node 3.
-  const rows: [string, ObservedMembers, SealingOutcome][] = [
-    ["a standby is not sealed yet", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(report(3)) }, ["evidence", null]],
-    ["its agent starts", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: { ...DOWN, isStarting: true } }, [
-      "evidence",
-      null,
-    ]],
-    ["it is down", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: DOWN }, ["grant", 1]],
-    ["it has failed", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(report(3, { state: "failed" })) }, ["grant", 1]],
-    ["it starts, and has less", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(sealedReport(3, 85, RECOVERING)) }, [
-      "grant",
-      1,
-    ]],
-    ["it starts, and has more", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(sealedReport(3, 95, RECOVERING)) }, [
-      "recovery",
-      null,
-    ]],
-    ["it has more", membersSealedAt({ 1: 90, 2: 80, 3: 95 }), ["grant", 3]],
-    ["node 2 has more, so node 3 may have more still", { ...membersSealedAt({ 1: 90, 2: 95 }), 3: DOWN }, [
-      "wal_lost",
-      null,
-    ]],
-  ];
+/** The leader's decision 5 s into a failover: "grant to" a node, or "wait:" with the reason. */
+function decision(nodes: ObservedMembers, state = sealingState(), phaseMs = 5000): string {
+  const [kind, id] = outcome(nodes, state, phaseMs);
+  return id === null ? `wait: ${kind}` : `${kind} to ${id}`;
+}
 
-  for (const [name, seen, expected] of rows) {
-    assertEquals(outcome(seen, sealingState(), 5000), expected, name);
-  }
+/** The old primary claims to have the most WAL. Only node 3 could show that it has lost some. */
+const PRIMARY_AHEAD = membersSealedAt({ 1: 90, 2: 80 });
+
+Deno.test("the old primary does not win while a live standby has yet to seal (R38)", () => {
+  assertEquals(decision({ ...PRIMARY_AHEAD, 3: alive(report(3)) }), "wait: evidence");
 });
 
-Deno.test("a primary in crash recovery does not hold up standbys that cover the rule (R16)", () => {
-  const seen = { ...membersSealedAt({ 2: 80, 3: 85 }), 1: alive(sealedReport(1, 90, RECOVERING)) };
-  assertEquals(outcome(seen), ["grant", 3]);
+Deno.test("the old primary does not win while a standby's agent is starting (R38)", () => {
+  assertEquals(decision({ ...PRIMARY_AHEAD, 3: { ...DOWN, isStarting: true } }), "wait: evidence");
 });
 
-Deno.test("only a forced failover may choose a node below the flushed position, and it reports the loss (R38)", async (t) => {
-  const standbys = { ...membersSealedAt({ 2: 80, 3: 85 }), 1: DOWN };
-  assertEquals(outcome(standbys, flushedTo(85)), ["grant", 3]);
-  assertEquals(outcome(standbys, flushedTo(86)), ["wal_lost", null]);
-  await assertWording(t, applyRefused(flushedTo(101), grantCommand()));
-
-  const forced = flushedTo(86, { kind: "forced", target: null });
-  const { command } = decide(forced, policyInput(standbys));
-
-  assert(command?.type === "grant");
-  await assertWording(t, command.possibleLoss ? describeLoss(command.possibleLoss) : "");
-  assertEquals(applyAccepted(forced, command).flushed, null);
+Deno.test("the old primary wins if the remaining standby can't seal (R38)", () => {
+  assertEquals(decision({ ...PRIMARY_AHEAD, 3: DOWN }), "grant to 1");
+  assertEquals(decision({ ...PRIMARY_AHEAD, 3: alive(report(3, { state: "failed" })) }), "grant to 1");
 });
 
-Deno.test("the flushed position is committed every 3 s, and never while commits wait for no standby (R38)", () => {
-  const input = policyInput({
-    1: alive(primaryReport({ confirmedLsn: 90 })),
-    2: alive(report(2)),
-    3: alive(report(3)),
-  });
-  const { command } = decide(openState(), input);
-
-  assertEquals(command, { type: "flushed", epoch: 1, lsn: 90, atMs: input.wallMs });
-
-  const commandAtAge = (ageMs: number): string | null =>
-    commandTypeOf(decide(openState({ flushed: { epoch: 1, lsn: 50, atMs: input.wallMs - ageMs } }), input));
-  assertEquals([commandAtAge(2999), commandAtAge(3000)], [null, "flushed"]);
-  assert(command);
-
-  const degraded = applyAccepted(openState(), command, {
-    type: "propose_rule",
-    epoch: 1,
-    replaces: 1,
-    standbys: [],
-    required: 0,
-  });
-
-  assertEquals(degraded.flushed, null);
-
-  applyRefused(degraded, command);
+Deno.test("a standby in crash recovery is waited for only if it has more WAL than the old primary (R38)", () => {
+  assertEquals(decision({ ...PRIMARY_AHEAD, 3: alive(sealedReport(3, 85, RECOVERING)) }), "grant to 1");
+  assertEquals(decision({ ...PRIMARY_AHEAD, 3: alive(sealedReport(3, 95, RECOVERING)) }), "wait: recovery");
 });
 
-Deno.test("a restart is not waited for if the primary's data directory is gone", () => {
-  const phase = { kind: "sealing", epoch: 2, attempt: { kind: "restart", target: 1 }, catchUp: null } as const;
-  const seen = (sealed: number): ObservedMembers => ({
-    ...membersSealedAt({ 2: 80, 3: 85 }),
-    1: alive(report(1, { state: "stopped", sealed, position: null })),
-  });
-
-  assertEquals(outcome(seen(0), sealingState({ phase })), ["restart", null]);
-  assertEquals(outcome(seen(2), sealingState({ phase })), ["grant", 3]);
+Deno.test("a standby with more WAL than the old primary wins (R38)", () => {
+  assertEquals(decision(membersSealedAt({ 1: 90, 2: 80, 3: 95 })), "grant to 3");
 });
 
-Deno.test("an old primary does not win with less WAL than a failed winner had received from it (R38)", () => {
+Deno.test("nobody wins if the old primary has lost WAL and a standby that may have it is down (R38)", () => {
+  assertEquals(decision({ ...membersSealedAt({ 1: 90, 2: 95 }), 3: DOWN }), "wait: wal_lost");
+});
+
+Deno.test("a primary in crash recovery is not waited for once both standbys have sealed (R16)", () => {
+  const nodes = { ...membersSealedAt({ 2: 80, 3: 85 }), 1: alive(sealedReport(1, 90, RECOVERING)) };
+
+  assertEquals(decision(nodes), "grant to 3");
+});
+
+Deno.test("the old primary does not win with less WAL than a failed winner had received from it (R38)", () => {
+  // Node 2 won epoch 2 at LSN 100, and then went down.
   const state = sealingState({
     phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     grants: [grantAt(1), grantAt(2, { winner: copy(2), startLsn: 100 })],
   });
-  const seen = (lsn: number): ObservedMembers => ({
+  const withPrimaryAt = (lsn: number): ObservedMembers => ({
     1: alive(sealedReport(1, lsn, { sealed: 3 })),
     2: DOWN,
     3: alive(sealedReport(3, 80, { sealed: 3 })),
   });
 
-  assertEquals(outcome(seen(90), state), ["wal_lost", null]);
-  assertEquals(outcome(seen(100), state), ["grant", 1]);
+  assertEquals(decision(withPrimaryAt(90), state), "wait: wal_lost");
+  assertEquals(decision(withPrimaryAt(100), state), "grant to 1");
+});
+
+Deno.test("a restart of the primary becomes a failover once that has sealed without any WAL", () => {
+  const restart = sealingState({
+    phase: { kind: "sealing", epoch: 2, attempt: { kind: "restart", target: 1 }, catchUp: null },
+  });
+  const standbys = membersSealedAt({ 2: 80, 3: 85 });
+  const unsealed = report(1, { state: "stopped", position: null });
+  const sealedForEpoch2 = { ...unsealed, sealed: 2 };
+
+  assertEquals(decision({ ...standbys, 1: alive(unsealed) }, restart), "wait: restart");
+  assertEquals(decision({ ...standbys, 1: alive(sealedForEpoch2) }, restart), "grant to 3");
+});
+
+const STANDBYS_UP_TO_85 = { ...membersSealedAt({ 2: 80, 3: 85 }), 1: DOWN };
+const FORCED = { kind: "forced", target: null } as const;
+
+Deno.test("an automatic failover chooses no node below the flushed position (R38)", () => {
+  assertEquals(decision(STANDBYS_UP_TO_85, flushedTo(85)), "grant to 3");
+  assertEquals(decision(STANDBYS_UP_TO_85, flushedTo(86)), "wait: wal_lost");
+});
+
+Deno.test("the state machine refuses a grant below the flushed position (R38)", async (t) => {
+  const reason = applyRefused(flushedTo(101), grantCommand({ startLsn: 100 }));
+
+  await assertWording(t, reason);
+});
+
+Deno.test("a forced failover below the flushed position reports the possible loss (R38)", async (t) => {
+  const { command } = decide(flushedTo(86, FORCED), policyInput(STANDBYS_UP_TO_85));
+
+  assert(command?.type === "grant");
+  assert(command.possibleLoss);
+  await assertWording(t, describeLoss(command.possibleLoss));
+});
+
+Deno.test("a forced failover clears the flushed position that it has given up (R38)", () => {
+  const state = flushedTo(86, FORCED);
+
+  const { command } = decide(state, policyInput(STANDBYS_UP_TO_85));
+
+  assert(command?.type === "grant");
+  assertEquals(applyAccepted(state, command).flushed, null);
+});
+
+/** A healthy cluster whose standbys have confirmed LSN 90. */
+const CONFIRMED_90 = policyInput({
+  1: alive(primaryReport({ confirmedLsn: 90 })),
+  2: alive(report(2)),
+  3: alive(report(3)),
+});
+const RECORD_90 = { type: "flushed", epoch: 1, lsn: 90, atMs: CONFIRMED_90.wallMs } as const;
+
+/** The change to commits that wait for no standby. */
+const STOP_WAITING = { type: "propose_rule", epoch: 1, replaces: 1, standbys: [], required: 0 } as const;
+
+Deno.test("the leader records the confirmed LSN as the flushed position (R38)", () => {
+  assertEquals(decide(openState(), CONFIRMED_90).command, RECORD_90);
+});
+
+Deno.test("the flushed position is renewed when it is 3 s old (R38)", () => {
+  const recordedAgo = (ms: number) => openState({ flushed: { epoch: 1, lsn: 50, atMs: CONFIRMED_90.wallMs - ms } });
+
+  assertEquals(commandTypeOf(decide(recordedAgo(2999), CONFIRMED_90)), null);
+  assertEquals(commandTypeOf(decide(recordedAgo(3000), CONFIRMED_90)), "flushed");
+});
+
+Deno.test("the flushed position is cleared when commits stop waiting for a standby (R38)", () => {
+  assertEquals(applyAccepted(openState(), RECORD_90, STOP_WAITING).flushed, null);
+});
+
+Deno.test("no flushed position is accepted while commits wait for no standby (R38)", () => {
+  const state = applyAccepted(openState(), RECORD_90, STOP_WAITING);
+
+  applyRefused(state, RECORD_90);
 });

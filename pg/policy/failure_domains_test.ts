@@ -1,7 +1,8 @@
-// Tests the decisions that depend on zones and sites: surviving the loss of a zone, relaying WAL to a remote site, and
-// moving the primary and the Raft votes. Node 1 is the primary, and `rule(standbys, k)` is a sync rule.
+// Tests the decisions that depend on zones and sites. A site is a remote data center, and a zone a part of a site that
+// may fail alone.
 //
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Node 1 is the primary. A witness votes in Raft, but runs no PostgreSQL. `rule(standbys, required)` is a sync rule:
+// each commit waits for that many of those standbys.
 
 import { assertEquals, assertMatch } from "@std/assert";
 import { groupByNearness } from "../../server/router/compute_routes.ts";
@@ -18,127 +19,154 @@ import {
   report,
   rule,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { addConfig, type ClusterState, isInOneZone, withActiveSite } from "../cluster/mod.ts";
+import { addConfig, type ClusterState, isInOneZone, type SyncRule, withActiveSite } from "../cluster/mod.ts";
 import { whyZoneLossStops } from "./availability/fault_tolerance.ts";
 import type { Observations } from "./decision.ts";
 import type { AgentReport } from "./report/agent_report.ts";
 import { relayFor } from "./site_relay.ts";
 import { betterConnectedLeader, nextVoteChange, type PlacedNode } from "./voters.ts";
 
-/** Builds a cluster from one letter per node, its zone. A capital is a witness, and a dash a node without a zone. */
-function zoned(
-  letters: string,
-  survive: "node" | "zone",
-  mode: "quorum" | "strict" = "quorum",
-): [ClusterState, PlacedNode[]] {
-  const nodes = [...letters].map((letter, at) => ({
-    id: at + 1,
-    zone: letter === "-" ? undefined : letter.toLowerCase(),
-    isVoter: true,
-    isReached: true,
-  }));
-  const members = membersById(
-    ...nodes.filter(({ id }) => !/[A-Z]/.test(letters.charAt(id - 1))).map(({ id, zone }) => member(id, { zone })),
-  );
-  const cluster = { synchronousMode: mode, survive, maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 0 };
-  return [
-    addConfig(openState({ members }), { cluster, parameters: {}, hba: [], author: "", comment: "", atMs: 0 }),
-    nodes,
-  ];
-}
+/** Changes to the reports of healthy nodes, by node ID. */
+type Reports = Record<number, Partial<AgentReport>>;
 
-/** Why the cluster would not survive the loss of some zone, or null if it would. */
-function zoneVerdict(state: ClusterState, observations: Observations, voters: readonly PlacedNode[]): string | null {
-  const stop = whyZoneLossStops(state, observations, voters);
-  return whyUnfitForZones(state, voters) ??
-    (stop && `without zone ${stop.zone}: ${Object.values(stop.obstacle).join(" ")}`);
-}
-
-function observed({ members }: ClusterState, patches: Record<number, Partial<AgentReport>> = {}): Observations {
+function observed({ members }: ClusterState, reports: Reports = {}): Observations {
   return new Map(
-    members.keys().map((id) => [id, alive(id === 1 ? primaryReport({}, patches[id]) : report(id, patches[id]))]),
+    members.keys().map((id) => [id, alive(id === 1 ? primaryReport({}, reports[id]) : report(id, reports[id]))]),
   );
 }
 
-// `downId` is a stopped node, or 0 for none. The verdict "null" means that any zone may be lost.
-for (
-  const [name, [state, nodes], rules, downId, expected] of [
-    ["three zones", zoned("abc", "node"), [rule([2, 3], 1)], 0, /^null/],
-    ["two members and a witness", zoned("abC", "node"), [rule([2], 1)], 0, /^null/],
-    ["two zones of two", zoned("aabbC", "zone"), [rule([3, 4], 1)], 0, /^null/],
-    [
-      "two zones of two under a majority rule",
-      zoned("aabbC", "node"),
-      [rule([2, 3, 4], 2)],
-      0,
-      /without zone a: commits_blocked/,
-    ],
-    [
-      "two zones of two in mode strict",
-      zoned("aabbC", "zone", "strict"),
-      [rule([3, 4], 1)],
-      0,
-      /without zone a: commits_blocked/,
-    ],
-    [
-      "two zones of two with a standby down",
-      zoned("aabbC", "zone"),
-      [rule([3, 4], 1)],
-      2,
-      /without zone b: commits_blocked/,
-    ],
-    [
-      "two zones of two before the barrier of a returning zone",
-      zoned("aabbC", "zone"),
-      [rule([2], 1), rule([3, 4], 1)],
-      0,
-      /uncovered/,
-    ],
-    ["two zones of two without a witness", zoned("aabb", "zone"), [], 0, /Add a witness/],
-    ["two nodes in one of two zones", zoned("aab", "zone"), [], 0, /zone a has 2 of the 3 votes. Add 2 witnesses/],
-    ["data in one zone", zoned("aaBCD", "zone"), [], 0, /Add a database node/],
-    ["a node without a zone", zoned("ab-", "zone"), [], 0, /zone of node 3 is unknown/],
-  ] as const
-) {
-  Deno.test(`R45: whyZoneLossStops() judges ${name}`, () =>
-    assertMatch(
-      String(zoneVerdict({ ...state, rules }, observed(state, { [downId]: { state: "stopped" } }), nodes)),
-      expected,
-    ));
+interface Layout {
+  /** The zones of the database nodes, whose IDs count from 1. */
+  readonly zones: readonly (string | undefined)[];
+  /** The zones of the witnesses, which get the next IDs. */
+  readonly witnesses?: readonly string[];
+  /** The sync rules in effect, oldest first. */
+  readonly rules?: readonly SyncRule[];
+  /** The loss that the cluster is configured to survive; by default that of a zone. */
+  readonly survive?: "node" | "zone";
+  /** In mode "strict", commits never stop waiting for a standby. */
+  readonly mode?: "quorum" | "strict";
+  readonly onlyWitnessesVote?: boolean;
 }
 
-Deno.test("the loss of a zone is not survived if the successor refuses logins (R45)", () => {
-  const [state, nodes] = zoned("abc", "zone");
-  const seen = observed(state, { 3: { loginsRefused: "No rule" } });
+function stateOf({ zones, rules = [], survive = "zone", mode = "quorum" }: Layout): ClusterState {
+  const members = membersById(...zones.map((zone, i) => member(i + 1, { zone })));
+  const cluster = { synchronousMode: mode, survive, maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 0 };
+  const config = { cluster, parameters: {}, hba: [], author: "", comment: "", atMs: 0 };
+  return { ...addConfig(openState({ members }), config), rules };
+}
 
-  assertMatch(String(zoneVerdict({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /logins_refused 3/);
+/** Returns "survives" if the cluster may lose any one zone, or else the reason why not. */
+function zoneVerdict(layout: Layout, reports: Reports = {}): string {
+  const { zones, witnesses = [], onlyWitnessesVote } = layout;
+  const state = stateOf(layout);
+  const nodes = [...zones, ...witnesses].map((zone, i) => ({ id: i + 1, zone, isVoter: true, isReached: true }));
+  const voters = onlyWitnessesVote ? nodes.slice(zones.length) : nodes;
+
+  const unfit = whyUnfitForZones(state, voters);
+  const stop = whyZoneLossStops(state, observed(state, reports), voters);
+  return unfit ?? (stop ? `without zone ${stop.zone}: ${Object.values(stop.obstacle).join(" ")}` : "survives");
+}
+
+const THREE_ZONES: Layout = { zones: ["a", "b", "c"], rules: [rule([2, 3], 1)] };
+
+/** Each commit waits for a standby in the other zone than the primary's. */
+const TWO_ZONES: Layout = { zones: ["a", "a", "b", "b"], witnesses: ["c"], rules: [rule([3, 4], 1)] };
+
+Deno.test("three nodes in three zones survive the loss of a zone (R45)", () => {
+  assertEquals(zoneVerdict({ ...THREE_ZONES, survive: "node" }), "survives");
 });
 
-Deno.test("R45: a standby outside the sync rule counts also while bulk writes keep it some megabytes behind", () => {
-  const [state, nodes] = zoned("aabbC", "zone");
+Deno.test("two nodes and a witness in three zones survive the loss of a zone (R45)", () => {
+  const layout: Layout = { zones: ["a", "b"], witnesses: ["c"], rules: [rule([2], 1)], survive: "node" };
+
+  assertEquals(zoneVerdict(layout), "survives");
+});
+
+Deno.test("two zones of two nodes survive the loss of a zone if commits wait for the other zone (R45)", () => {
+  assertEquals(zoneVerdict(TWO_ZONES), "survives");
+});
+
+Deno.test("a zone's loss is survived although bulk writes keep an asynchronous standby 4 MB behind (R45)", () => {
   const standbys = [2, 3, 4].map((id) => ({ copy: copy(id), streaming: true, flushLsn: 100 }));
-  const seen = observed(state, { 1: primaryReport({ flushLsn: 4 << 20, standbys }) });
 
-  assertEquals(zoneVerdict({ ...state, rules: [rule([3, 4], 1)] }, seen, nodes), null);
+  assertEquals(zoneVerdict(TWO_ZONES, { 1: primaryReport({ flushLsn: 4 << 20, standbys }) }), "survives");
 });
 
-Deno.test("R45: a zone is judged also while its members have no vote", () => {
-  const [state, nodes] = zoned("xxyABC", "node");
-  const why = zoneVerdict({ ...state, rules: [rule([2, 3], 1)] }, observed(state), nodes.slice(3));
+Deno.test("a zone's loss blocks commits that wait for more standbys than remain (R45)", () => {
+  const verdict = zoneVerdict({ ...TWO_ZONES, survive: "node", rules: [rule([2, 3, 4], 2)] });
 
-  assertMatch(String(why), /without zone x/);
+  assertMatch(verdict, /without zone a: commits_blocked/);
 });
 
-Deno.test("R45: commits count as in one zone until the rule within that zone is retired", () => {
-  const [state] = zoned("aabbC", "zone");
-  const cases = [[rule([], 0)], [rule([2], 1), rule([3], 1)], [rule([3], 1)], [rule([2, 3, 4], 2)]];
-
-  assertEquals(cases.map((rules) => isInOneZone({ ...state, rules })), [true, true, false, false]);
+Deno.test("the loss of one of two zones blocks commits in mode strict (R45)", () => {
+  assertMatch(zoneVerdict({ ...TWO_ZONES, mode: "strict" }), /without zone a: commits_blocked/);
 });
 
-Deno.test("groupByNearness() prefers the own zone, then the own site", () => {
-  const [far, near, own] = [{ site: "west", zone: "a" }, { zone: "b" }, { zone: "a" }];
-  assertEquals(groupByNearness(own, [far, near, own, near]), [[own], [near, near], [far]]);
+Deno.test("a zone's loss blocks commits if the only standby in the other zone is stopped (R45)", () => {
+  assertMatch(zoneVerdict(TWO_ZONES, { 2: { state: "stopped" } }), /without zone b: commits_blocked/);
+});
+
+Deno.test("a zone's loss may lose commits while an older sync rule within that zone is in effect (R45)", () => {
+  const verdict = zoneVerdict({ ...TWO_ZONES, rules: [rule([2], 1), rule([3, 4], 1)] });
+
+  assertMatch(verdict, /uncovered/);
+});
+
+Deno.test("a zone's loss is not survived if the successor refuses logins (R45)", () => {
+  assertMatch(zoneVerdict(THREE_ZONES, { 3: { loginsRefused: "No rule" } }), /logins_refused 3/);
+});
+
+Deno.test("a zone's loss is not survived if the other standby can't connect to the successor (R45)", () => {
+  assertMatch(zoneVerdict(THREE_ZONES, { 2: { unreachable: [3] } }), /unreachable 3/);
+});
+
+Deno.test("a zone is checked even if none of its nodes votes (R45)", () => {
+  const verdict = zoneVerdict({
+    zones: ["x", "x", "y"],
+    witnesses: ["a", "b", "c"],
+    onlyWitnessesVote: true,
+    rules: [rule([2, 3], 1)],
+    survive: "node",
+  });
+
+  assertMatch(verdict, /without zone x/);
+});
+
+Deno.test("two zones with equal votes need a witness (R45)", () => {
+  assertMatch(zoneVerdict({ zones: ["a", "a", "b", "b"] }), /Add a witness/);
+});
+
+Deno.test("a zone with a majority of the votes needs enough witnesses to outvote it (R45)", () => {
+  assertMatch(zoneVerdict({ zones: ["a", "a", "b"] }), /zone a has 2 of the 3 votes. Add 2 witnesses/);
+});
+
+Deno.test("a cluster with all its data in one zone needs another database node (R45)", () => {
+  assertMatch(zoneVerdict({ zones: ["a", "a"], witnesses: ["b", "c", "d"] }), /Add a database node/);
+});
+
+Deno.test("a node without a zone is reported (R45)", () => {
+  assertMatch(zoneVerdict({ zones: ["a", "b", undefined] }), /zone of node 3 is unknown/);
+});
+
+Deno.test("isInOneZone() holds while any sync rule can be met within the primary's zone (R45)", () => {
+  assertEquals(isInOneZone(stateOf({ ...TWO_ZONES, rules: [rule([], 0)] })), true);
+  assertEquals(isInOneZone(stateOf({ ...TWO_ZONES, rules: [rule([2], 1), rule([3], 1)] })), true);
+});
+
+Deno.test("isInOneZone() does not hold if every commit reaches another zone (R45)", () => {
+  assertEquals(isInOneZone(stateOf({ ...TWO_ZONES, rules: [rule([3], 1)] })), false);
+  assertEquals(isInOneZone(stateOf({ ...TWO_ZONES, rules: [rule([2, 3, 4], 2)] })), false);
+});
+
+Deno.test("groupByNearness() prefers the own zone to the own site, and that to another site", () => {
+  const ownZone = { zone: "a" };
+  const ownSite = { zone: "b" };
+  const otherSite = { site: "west", zone: "a" };
+
+  const groups = groupByNearness(ownZone, [otherSite, ownSite, ownZone, ownSite]);
+
+  assertEquals(groups, [[ownZone], [ownSite, ownSite], [otherSite]]);
 });
 
 /** Nodes 1 and 2 are in the active site "main", and nodes 3 and 4 in the site "west". */
@@ -150,93 +178,120 @@ const SITES = withActiveSite(
   "main",
 );
 
-/** The Raft membership of `SITES`, with the given voters and at most one unreachable node. */
-function raftNodes(voters: readonly number[], downId = 0): PlacedNode[] {
+const FAR_AHEAD_LSN = 1 << 30;
+
+/** The Raft membership of `SITES`. */
+function raftNodes({ voters, down }: { voters: readonly number[]; down?: number | undefined }): PlacedNode[] {
   return [...SITES.members.values()].map(({ id, site }) => ({
     id,
     site,
     isVoter: voters.includes(id),
-    isReached: id !== downId,
+    isReached: id !== down,
   }));
 }
 
-Deno.test("R46: a member that registers again keeps its site", () => {
+/** The standby through which a node in "west" streams, or null if it streams from the primary. */
+function relayOf(id: number, reports: Reports = {}): number | null {
+  const observations = observed(SITES, reports);
+  return relayFor(SITES, id, (other) => observations.get(other)?.report ?? null);
+}
+
+/** The node that a switch to "west" would promote, or the reason for refusing it. */
+function switchTarget({ reports, down }: { reports?: Reports; down?: number }): string {
+  const target = chooseSiteTarget(SITES, observed(SITES, reports), raftNodes({ voters: [1, 2], down }), "west");
+  return target.ok ? `node ${target.value}` : target.reason;
+}
+
+Deno.test("a node that registers again can change its zone, but not its site (R46)", () => {
   const { members } = applyAccepted(SITES, { ...member(2), type: "register", mode: "quorum", site: "west", zone: "z" });
+
   assertEquals(members.get(2), member(2, { zone: "z" }));
 });
 
-// `relays` are the standbys that nodes 3 and 4 stream from, with null for the primary.
-for (
-  const [name, patches, relays] of [
-    ["the remote standby with the lower ID relays WAL to the other", {}, [null, 3]],
-    ["a returning remote standby streams from the other", { 3: { following: null } }, [4, null]],
-    ["a lagging remote standby is not used as a relay", { 4: { position: { epoch: 1, lsn: 1 << 30 } } }, [null, null]],
-  ] as const
-) {
-  Deno.test(`R46: ${name}`, () =>
-    assertEquals(
-      [3, 4].map((id) => relayFor(SITES, id, (nodeId) => observed(SITES, patches).get(nodeId)?.report ?? null)),
-      [
-        ...relays,
-      ],
-    ));
-}
-
-for (
-  const [name, patches, downId, expected] of [
-    ["begins although a standby of the old site is down", { 2: { state: "stopped" } }, 2, /^3$/],
-    ["does not begin while a node is missing", {}, 4, /node 4 in site west is unreachable/],
-    ["does not begin during a clone", { 4: { state: "cloning" } }, 0, /is cloning/],
-    ["does not begin while the site is behind", { 1: { replayLsn: 1 << 30 } }, 0, /behind/],
-  ] as const
-) {
-  Deno.test(`R47: a switch of site ${name}`, () => {
-    const target = chooseSiteTarget(SITES, observed(SITES, patches), raftNodes([1, 2], downId), "west");
-    assertMatch(target.ok ? String(target.value) : target.reason, expected);
-  });
-}
-
-Deno.test("R47: the primary's site gets all its votes and the leadership before the other loses a vote", () => {
-  // Each step is the membership and the ID of the Raft leader.
-  const steps = [
-    [raftNodes([1, 3, 4], 2), 3],
-    [raftNodes([1, 2, 3, 4]), 3],
-    [raftNodes([1, 2, 3, 4], 4), 1],
-    [raftNodes([1, 2]), 1],
-  ] as const;
-
-  assertEquals(steps.map(([nodes, leader]) => nextVoteChange(SITES, nodes, leader)), [
-    { kind: "promote", id: 2 },
-    { kind: "transfer", id: 1 },
-    { kind: "demote", id: 4 },
-    null,
-  ]);
+Deno.test("the remote standby with the lower ID relays WAL to the other (R46)", () => {
+  assertEquals(relayOf(3), null);
+  assertEquals(relayOf(4), 3);
 });
 
-Deno.test("R7: a leader that is cut off from the primary hands over to a voter that reaches it and a quorum", () => {
+Deno.test("a returning remote standby streams from the other (R46)", () => {
+  const reports = { 3: { following: null } };
+
+  assertEquals(relayOf(3, reports), 4);
+  assertEquals(relayOf(4, reports), null);
+});
+
+Deno.test("a remote standby does not stream from one that is far behind it (R46)", () => {
+  const reports = { 4: { position: { epoch: 1, lsn: FAR_AHEAD_LSN } } };
+
+  assertEquals(relayOf(3, reports), null);
+  assertEquals(relayOf(4, reports), null);
+});
+
+Deno.test("a switch of site begins although a standby of the old site is down (R47)", () => {
+  assertEquals(switchTarget({ reports: { 2: { state: "stopped" } }, down: 2 }), "node 3");
+});
+
+Deno.test("a switch of site is refused while a node of the new site is unreachable (R47)", () => {
+  assertMatch(switchTarget({ down: 4 }), /node 4 in site west is unreachable/);
+});
+
+Deno.test("a switch of site is refused while a node of the new site is cloning (R47)", () => {
+  assertMatch(switchTarget({ reports: { 4: { state: "cloning" } } }), /is cloning/);
+});
+
+Deno.test("a switch of site is refused while the new site is far behind the primary (R47)", () => {
+  assertMatch(switchTarget({ reports: { 1: { replayLsn: FAR_AHEAD_LSN } } }), /behind/);
+});
+
+// After a switch to "main", the Raft votes follow the primary there, one change at a time.
+const LEADER_IN_MAIN = 1;
+const LEADER_IN_WEST = 3;
+
+Deno.test("every node of the primary's site gets a vote first, even an unreachable one (R47)", () => {
+  const change = nextVoteChange(SITES, raftNodes({ voters: [1, 3, 4], down: 2 }), LEADER_IN_WEST);
+
+  assertEquals(change, { kind: "promote", id: 2 });
+});
+
+Deno.test("the leadership moves to the primary's site once all its nodes vote (R47)", () => {
+  const change = nextVoteChange(SITES, raftNodes({ voters: [1, 2, 3, 4] }), LEADER_IN_WEST);
+
+  assertEquals(change, { kind: "transfer", id: 1 });
+});
+
+Deno.test("the other site loses its votes last, starting with an unreachable node (R47)", () => {
+  const change = nextVoteChange(SITES, raftNodes({ voters: [1, 2, 3, 4], down: 4 }), LEADER_IN_MAIN);
+
+  assertEquals(change, { kind: "demote", id: 4 });
+});
+
+Deno.test("no vote changes once only the primary's site votes (R47)", () => {
+  assertEquals(nextVoteChange(SITES, raftNodes({ voters: [1, 2] }), LEADER_IN_MAIN), null);
+});
+
+/** The node to which the leader, node 2, hands over after it has not heard from the primary for `cutOffMs`, or null. */
+function nextLeader({ cutOffMs, node3Misses = [] }: { cutOffMs: number; node3Misses?: number[] }): number | null {
   const voters = [1, 2, 3].map((id) => ({ id, isReached: id !== 1 }));
-  const cases: [cutOffMs: number, unreachedByThird: number[], target: number | null][] = [
-    [3000, [], 3],
-    [2900, [], null],
-    // The failover is due at 5 s.
-    [4000, [], null],
-    [3000, [1], null],
-    [3000, [2], null],
-  ];
+  const input = policyInput({
+    2: alive(report(2, { unreachedNodes: [1] })),
+    3: alive(report(3, { unreachedNodes: node3Misses })),
+  });
+  return betterConnectedLeader(openState(), voters, input, cutOffMs);
+}
 
-  for (const [cutOffMs, unreachedNodes, target] of cases) {
-    const input = policyInput({
-      2: alive(report(2, { unreachedNodes: [1] })),
-      3: alive(report(3, { unreachedNodes })),
-    });
-
-    assertEquals(betterConnectedLeader(openState(), voters, input, cutOffMs), target, `${cutOffMs}: ${unreachedNodes}`);
-  }
+Deno.test("a leader that is cut off from the primary hands over after three election timeouts of 1 s (R7)", () => {
+  assertEquals(nextLeader({ cutOffMs: 2900 }), null);
+  assertEquals(nextLeader({ cutOffMs: 3000 }), 3);
 });
 
-Deno.test("the loss of a zone is not survived if the others can't connect to the successor (R45)", () => {
-  const [state, nodes] = zoned("abc", "zone");
-  const seen = observed(state, { 2: { unreachable: [3] } });
+Deno.test("a leader does not hand over in the last second before the failover at 5 s (R7)", () => {
+  assertEquals(nextLeader({ cutOffMs: 4000 }), null);
+});
 
-  assertMatch(String(zoneVerdict({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /unreachable 3/);
+Deno.test("a leader does not hand over to a node that misses the primary too (R7)", () => {
+  assertEquals(nextLeader({ cutOffMs: 3000, node3Misses: [1] }), null);
+});
+
+Deno.test("a leader does not hand over to a node that reaches no quorum of live voters (R7)", () => {
+  assertEquals(nextLeader({ cutOffMs: 3000, node3Misses: [2] }), null);
 });

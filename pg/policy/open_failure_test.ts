@@ -1,10 +1,8 @@
-// Tests what happens when the winner of a failover cannot start accepting connections.
+// Tests what happens when the winner of a failover can't open, that is, start to accept connections.
 //
-// `membersSealedAt()` maps node IDs to their final LSNs. `outcome()` returns the leader's command and the node that it
-// selects, or what the leader waits for and null. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and
-// 3, and node 2 wins epoch 2. `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process
-// has exited ("gone") or has been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms
-// (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Node 1 was the primary, with standbys 2 and 3. In a failover, each node seals: it stops receiving WAL and reports its
+// final LSN. `membersSealedAt()` maps node IDs to those LSNs. The Raft leader then grants the next epoch (the term of a
+// primary) to the winner. That opens after its barrier, a first commit that a standby confirms.
 
 import { assertEquals } from "@std/assert";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
@@ -24,98 +22,145 @@ import {
   unheard,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { fiveNodes, membersSealedAt, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
-import { beginRecord, type ClusterState, type MemberId } from "../cluster/mod.ts";
+import { fiveNodes, membersSealedAt, type ObservedMembers, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
+import { beginRecord, type ClusterState } from "../cluster/mod.ts";
 import type { Observation } from "./decision.ts";
 import { assessPrimary } from "./primary_failure.ts";
 
-/** Node 1 has crashed, and node 2 is granted. Each failure is an earlier winner that did not open, and the cause. */
-function afterFailures(...failures: readonly (readonly [MemberId, string])[]): ClusterState {
+const CAUSE = "A";
+const OTHER_CAUSE = "B";
+const DOWN = unheard("gone", 5000);
+
+/**
+ * Node 2 is promoted after node 1 has crashed. Since that crash, these winners have failed to open, by default with
+ * `CAUSE`. The history also has such a failure of node 2 from before the last opening, which must not count.
+ */
+function afterFailuresOf(...failures: { node: number; cause?: string }[]): ClusterState {
   const start = { epoch: 1, kind: "failover", detail: { kind: "stopped" }, lostAtMs: 0, detectedAtMs: 0 } as const;
-  const opened = beginRecord(grantedState(), { ...start, reason: "open_failed", from: 2, cause: "A" }, {
-    openedAtMs: 1,
-  });
-  return failures.reduce(
-    (state, [from, cause]) => beginRecord(state, { ...start, reason: "open_failed", from, cause }),
-    beginRecord(opened, { ...start, reason: "postmaster_exited", from: 1 }),
-  );
+  const oldFailure = { ...start, reason: "open_failed", from: 2, cause: CAUSE } as const;
+
+  let state = beginRecord(grantedState(), oldFailure, { openedAtMs: 1 });
+  state = beginRecord(state, { ...start, reason: "postmaster_exited", from: 1 });
+  for (const { node, cause = CAUSE } of failures) {
+    state = beginRecord(state, { ...start, reason: "open_failed", from: node, cause });
+  }
+  return state;
 }
 
+/** The same state before node 2 is promoted for epoch 2. */
 function unpromoted(state: ClusterState): ClusterState {
   return { ...state, grants: state.grants.map((grant) => ({ ...grant, promoted: grant.epoch < 2 })) };
 }
 
-Deno.test("a winner that can't open is replaced only while another node may succeed (R49)", () => {
-  const failing = alive(report(2, { pledge: 2, ...failed("open_failed", 2, "A") }));
-  const verdict = (state: ClusterState, seen: Record<number, Observation> = {}): string =>
-    assessPrimary(state, policyInput({ 1: alive(report(1)), 2: failing, 3: alive(report(3)), ...seen })).kind;
+/** The verdict on node 2, which fails to open with `CAUSE`: "lost" replaces it, and "watch" keeps it. */
+function verdict(state: ClusterState, overrides: ObservedMembers = {}): string {
+  const failing = alive(report(2, { pledge: 2, ...failed("open_failed", 2, CAUSE) }));
+  return assessPrimary(state, policyInput({ 1: alive(report(1)), 2: failing, 3: alive(report(3)), ...overrides })).kind;
+}
 
-  // Node 2 fails with cause "A". It is replaced ("lost") until every node, or node 2 itself, has failed that way
-  // before.
-  assertEquals(verdict(afterFailures()), "lost");
-  assertEquals(verdict(afterFailures([1, "A"])), "lost");
-  assertEquals(verdict(afterFailures([1, "A"], [3, "B"])), "lost");
-  assertEquals(verdict(afterFailures([1, "A"], [3, "A"])), "watch");
-  assertEquals(verdict(afterFailures([2, "A"])), "watch");
-
-  // A winner that has not promoted yet gets several tries.
-  assertEquals(verdict(unpromoted(afterFailures([2, "A"]))), "lost");
-  assertEquals(verdict(unpromoted(afterFailures([2, "A"], [2, "A"], [2, "A"]))), "watch");
-  assertEquals(
-    verdict(unpromoted(afterFailures([2, "A"])), { 1: alive(report(1, { state: "starting", role: "none" })) }),
-    "watch",
-  );
-
-  // It is kept ("watch") while the other nodes can't take over, unless it is down itself.
-  const down = unheard("gone", 5000);
-  assertEquals(verdict(unpromoted(afterFailures([2, "A"])), { 1: down }), "watch");
-  assertEquals(verdict(afterFailures([3, "A"]), { 1: down }), "watch");
-  assertEquals(verdict(afterFailures(), { 1: down, 3: down }), "watch");
-  assertEquals(verdict(afterFailures([1, "A"], [3, "A"]), { 2: down }), "lost");
+Deno.test("a winner that can't open is replaced while some node has not failed in the same way (R49)", () => {
+  assertEquals(verdict(afterFailuresOf()), "lost");
+  assertEquals(verdict(afterFailuresOf({ node: 1 })), "lost");
+  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3, cause: OTHER_CAUSE })), "lost");
 });
 
-Deno.test("a winner that is not replaced admits pgraft's OS user for repairs, and retries its barrier (R22, R49)", () => {
-  const stepOf = (lostMs: number, isRetryDue: boolean, patch: ViewPatch = {}): string =>
-    nextStepKind(
-      grantedState(),
-      testView(2, {
-        server: primaryServer({ timeline: 3 }),
-        saved: { pledge: 2, epoch: 2, upstream: null },
-        rendered: { hba: "closed", rule: 2 },
-        logins: loginsOf([1, 2, 3], []),
-        openFailure: { count: 9, sinceMs: 9000, cause: "A", message: "It has failed", isRetryDue },
-        lostMs,
-        ...patch,
-      }),
-    );
-  assertEquals(stepOf(0, true), "barrier");
-  assertEquals(stepOf(1000, true), "admit_repair");
-  assertEquals(stepOf(1000, false, { admitsRepair: true }), "idle");
-  assertEquals(stepOf(1000, true, { admitsRepair: true }), "barrier");
+Deno.test("a winner that can't open is kept once all other nodes have failed in the same way (R49)", () => {
+  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3 })), "watch");
 });
 
-Deno.test("a member that the others can't reach is left out only if they cover every rule (R2, R16)", () => {
-  const state = applyAccepted(openState(), attemptCommand());
-  const seen = { ...membersSealedAt({ 2: 200 }), 3: alive(sealedReport(3, 100, { unreachable: [2] })) };
-
-  assertEquals(outcome(seen, state), ["grant", 2]);
-  assertEquals(outcome({ ...seen, ...membersSealedAt({ 1: 200 }) }, state), ["grant", 1]);
-
-  const five = {
-    ...membersSealedAt({ 2: 200, 4: 90, 5: 80 }),
-    3: alive(sealedReport(3, 100, { unreachable: [2] })),
-  };
-
-  assertEquals(outcome(five, fiveNodes()), ["grant", 3]);
+Deno.test("a promoted winner is kept when it fails for the second time (R49)", () => {
+  assertEquals(verdict(afterFailuresOf({ node: 2 })), "watch");
 });
 
-Deno.test("a winner that has failed to open does not win again before a live standby has sealed (R49)", () => {
-  const expected = { kind: "granted", epoch: 2 } as const;
-  const state = applyAccepted(grantedState(), { ...attemptCommand(), epoch: 3, expected, reason: "open_failed" });
-  const sealedAt = (id: number, lsn: number): Observation => alive(sealedReport(id, lsn, { pledge: 3, sealed: 3 }));
-  const seen = { 1: alive(report(1)), 2: sealedAt(2, 200), 3: sealedAt(3, 100) };
+Deno.test("a winner that fails before its promotion is replaced up to three times (R49)", () => {
+  assertEquals(verdict(unpromoted(afterFailuresOf({ node: 2 }))), "lost");
+  assertEquals(verdict(unpromoted(afterFailuresOf({ node: 2 }, { node: 2 }, { node: 2 }))), "watch");
+});
 
-  assertEquals(outcome(seen, state, 100)[1], null);
-  assertEquals(outcome({ ...seen, 1: sealedAt(1, 200) }, state, 100), ["grant", 1]);
-  assertEquals(outcome(seen, state, 10_000), ["grant", 2]);
+Deno.test("a winner is not replaced a second time while one of the other nodes is not running (R49)", () => {
+  const state = unpromoted(afterFailuresOf({ node: 2 }));
+
+  assertEquals(verdict(state, { 1: alive(report(1, { state: "starting", role: "none" })) }), "watch");
+  assertEquals(verdict(state, { 1: DOWN }), "watch");
+});
+
+Deno.test("a winner that can't open is kept if every untried node is down (R49)", () => {
+  assertEquals(verdict(afterFailuresOf({ node: 3 }), { 1: DOWN }), "watch");
+  assertEquals(verdict(afterFailuresOf(), { 1: DOWN, 3: DOWN }), "watch");
+});
+
+Deno.test("a winner that is down is replaced even if all other nodes have failed (R49)", () => {
+  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3 }), { 2: DOWN }), "lost");
+});
+
+/** The next step of node 2, whose barrier keeps failing. `lostMs` is for how long it has reported that. */
+function winnerStep({ isRetryDue, ...patch }: ViewPatch & { isRetryDue: boolean }): string {
+  const view = testView(2, {
+    server: primaryServer({ timeline: 3 }),
+    saved: { pledge: 2, epoch: 2, upstream: null },
+    rendered: { hba: "closed", rule: 2 },
+    logins: loginsOf([1, 2, 3], []),
+    openFailure: { count: 9, sinceMs: 9000, cause: CAUSE, message: "It has failed", isRetryDue },
+    ...patch,
+  });
+  return nextStepKind(grantedState(), view);
+}
+
+Deno.test("a winner that is not replaced within 1 s lets an operator log in for repairs (R22, R49)", () => {
+  assertEquals(winnerStep({ lostMs: 0, isRetryDue: true }), "barrier");
+  assertEquals(winnerStep({ lostMs: 1000, isRetryDue: true }), "admit_repair");
+});
+
+Deno.test("a winner under repair retries its barrier after a backoff (R49)", () => {
+  assertEquals(winnerStep({ lostMs: 1000, admitsRepair: true, isRetryDue: false }), "idle");
+  assertEquals(winnerStep({ lostMs: 1000, admitsRepair: true, isRetryDue: true }), "barrier");
+});
+
+/** The node to which the leader grants the epoch, or null if it does something else. */
+function winnerOf(nodes: ObservedMembers, state: ClusterState, { phaseMs } = { phaseMs: 10_000 }): number | null {
+  const [kind, id] = outcome(nodes, state, phaseMs);
+  return kind === "grant" ? id : null;
+}
+
+const FAILOVER = applyAccepted(openState(), attemptCommand());
+
+/** Node 2 has the most WAL, but node 3 can't connect to it. */
+const NODE_2_UNREACHABLE = { ...membersSealedAt({ 2: 200 }), 3: alive(sealedReport(3, 100, { unreachable: [2] })) };
+
+Deno.test("a node that others can't reach wins if it may be the only one with some commit (R2, R16)", () => {
+  assertEquals(winnerOf(NODE_2_UNREACHABLE, FAILOVER), 2);
+});
+
+Deno.test("a node that others can't reach is passed over if the old primary has sealed (R2, R16)", () => {
+  assertEquals(winnerOf({ ...NODE_2_UNREACHABLE, ...membersSealedAt({ 1: 200 }) }, FAILOVER), 1);
+});
+
+Deno.test("a node that others can't reach is passed over if the other standbys have every commit (R2, R16)", () => {
+  // With five nodes, each commit is on two standbys, so on at least one besides node 2.
+  const nodes = { ...NODE_2_UNREACHABLE, ...membersSealedAt({ 4: 90, 5: 80 }) };
+
+  assertEquals(winnerOf(nodes, fiveNodes()), 3);
+});
+
+/** The failover to epoch 3, after node 2 has failed to open epoch 2. */
+const SECOND_FAILOVER = applyAccepted(
+  grantedState(),
+  attemptCommand({ epoch: 3, expected: { kind: "granted", epoch: 2 }, reason: "open_failed" }),
+);
+
+function sealedAgain(id: number, { lsn }: { lsn: number }): Observation {
+  return alive(sealedReport(id, lsn, { pledge: 3, sealed: 3 }));
+}
+
+const NODE_1_UNSEALED = { 1: alive(report(1)), 2: sealedAgain(2, { lsn: 200 }), 3: sealedAgain(3, { lsn: 100 }) };
+
+Deno.test("a failed winner wins again only after a live standby has had time to seal (R49)", () => {
+  assertEquals(outcome(NODE_1_UNSEALED, SECOND_FAILOVER, 100), ["awaits_target", null]);
+  assertEquals(winnerOf(NODE_1_UNSEALED, SECOND_FAILOVER, { phaseMs: 10_000 }), 2);
+});
+
+Deno.test("a failed winner loses to a standby with as much WAL (R49)", () => {
+  const nodes = { ...NODE_1_UNSEALED, 1: sealedAgain(1, { lsn: 200 }) };
+
+  assertEquals(winnerOf(nodes, SECOND_FAILOVER, { phaseMs: 100 }), 1);
 });

@@ -1,4 +1,5 @@
-// Tests when a requested switchover from node 1 to node 3 begins. Routers first hold their clients' sessions.
+// Tests when a requested switchover from node 1 to node 3 begins. First the target must be ready, and each node's
+// router (the proxy in front of PostgreSQL) must hold its clients' sessions, so that they wait instead of failing.
 
 import { assertEquals } from "@std/assert";
 import { applyAccepted, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
@@ -8,43 +9,75 @@ import { plannedStopOf } from "./planned_stop.ts";
 import type { AgentReport } from "./report/agent_report.ts";
 import type { RouterReport } from "./report/planned_stop.ts";
 
+/** The cluster's first switchover, which has the number 1. */
 const SWITCHOVER = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
-const HELD: RouterReport = { stop: "switchover 1", stage: "held", patienceMs: 6000 };
-const AHEAD_LSN = 1_000_000;
 
-const CASES: readonly (readonly [when: string, target: Partial<AgentReport>, phaseMs: number, begins: boolean])[] = [
-  ["its target is ready and its routers hold", {}, 0, true],
-  ["the target has not seen the request", { readyForSwitchover: 0 }, 9000, false],
-  ["the target does not stream", { following: null }, 9000, false],
-  ["the target is far behind", { replayLsn: 100 }, 2999, false],
-  ["the target stays far behind", { replayLsn: 100 }, 3000, true],
-  ["a router waits for a transaction", { router: { ...HELD, stage: "holding" } }, 8999, false],
-  ["a router has not seen the request", { router: { ...HELD, stop: "switchover 0" } }, 0, false],
-  ["a router has exceeded its time limit", { router: { ...HELD, stage: "waiting" } }, 9000, true],
-];
+const ROUTER_PATIENCE_MS = 6000;
+const HELD: RouterReport = { stop: "switchover 1", stage: "held", patienceMs: ROUTER_PATIENCE_MS };
 
-for (const [when, patch, phaseMs, begins] of CASES) {
-  Deno.test(`a switchover ${begins ? "begins" : "waits"} when ${when} (R32, R36)`, () => {
-    const ready = { readyForSwitchover: 1, replayLsn: AHEAD_LSN, router: HELD };
-    const input = policyInput({
-      1: alive(primaryReport({ switchover: 1 }, ready)),
-      // Node 2 is down, so its router's last report must not delay the switchover.
-      2: unheard("gone", 5, report(2, { router: { ...HELD, stage: "waiting" } })),
-      3: alive(report(3, { ...ready, ...patch })),
-    }, { phaseMs });
+/** How long a target gets to catch up. The routers' time limit starts after that. */
+const CATCH_UP_MS = 3000;
+const ROUTER_LIMIT_MS = CATCH_UP_MS + ROUTER_PATIENCE_MS;
 
-    assertEquals(decide(SWITCHOVER, input).command?.type === "attempt", begins);
-  });
+/** Whether the switchover begins after `waitedMs`, if node 3 reports `target` and everything else is ready. */
+function begins({ target = {}, waitedMs = 0 }: { target?: Partial<AgentReport>; waitedMs?: number }): boolean {
+  const ready = { readyForSwitchover: 1, replayLsn: 1_000_000, router: HELD };
+  const input = policyInput({
+    1: alive(primaryReport({ switchover: 1 }, ready)),
+    // Node 2 is down, so its router's last report must not delay the switchover.
+    2: unheard("gone", 5, report(2, { router: { ...HELD, stage: "waiting" } })),
+    3: alive(report(3, { ...ready, ...target })),
+  }, { phaseMs: waitedMs });
+  return decide(SWITCHOVER, input).command?.type === "attempt";
 }
 
-Deno.test("plannedStopOf() names the members that a switchover or a restart concerns", () => {
+Deno.test("a switchover begins at once if its target and the live routers are ready (R32, R36)", () => {
+  assertEquals(begins({ waitedMs: 0 }), true);
+});
+
+Deno.test("a switchover keeps waiting for a target that has not seen the request (R32)", () => {
+  assertEquals(begins({ target: { readyForSwitchover: 0 }, waitedMs: ROUTER_LIMIT_MS }), false);
+});
+
+Deno.test("a switchover keeps waiting for a target that does not stream (R32)", () => {
+  assertEquals(begins({ target: { following: null }, waitedMs: ROUTER_LIMIT_MS }), false);
+});
+
+Deno.test("a switchover waits a limited time for a target that is far behind (R32)", () => {
+  const target = { replayLsn: 100 };
+
+  assertEquals(begins({ target, waitedMs: CATCH_UP_MS - 1 }), false);
+  assertEquals(begins({ target, waitedMs: CATCH_UP_MS }), true);
+});
+
+Deno.test("a switchover waits for a router that is still waiting for a transaction to end (R36)", () => {
+  assertEquals(begins({ target: { router: { ...HELD, stage: "holding" } }, waitedMs: ROUTER_LIMIT_MS - 1 }), false);
+});
+
+Deno.test("a switchover waits for a router that holds its sessions for an earlier request (R36)", () => {
+  assertEquals(begins({ target: { router: { ...HELD, stop: "switchover 0" } } }), false);
+});
+
+Deno.test("a switchover begins without a router that has exceeded its time limit (R36)", () => {
+  assertEquals(begins({ target: { router: { ...HELD, stage: "waiting" } }, waitedMs: ROUTER_LIMIT_MS }), true);
+});
+
+Deno.test("plannedStopOf() returns null in normal operation", () => {
   assertEquals(plannedStopOf(openState()), null);
+});
+
+Deno.test("plannedStopOf() names the primary and the target of a switchover", () => {
   assertEquals(plannedStopOf(SWITCHOVER), { id: "switchover 1", members: [1, 3] });
+});
 
-  const task = { type: "task", id: 2, inPlace: false, atMs: 0 } as const;
-  const stopAfterTask = (kind: "restart" | "reload"): unknown =>
-    plannedStopOf(applyAccepted(openState(), { ...task, kind }));
+Deno.test("plannedStopOf() names the node of a requested restart", () => {
+  const state = applyAccepted(openState(), { type: "task", kind: "restart", id: 2, inPlace: false, atMs: 0 });
 
-  assertEquals(stopAfterTask("restart"), { id: "stop 1", members: [2] });
-  assertEquals(stopAfterTask("reload"), null);
+  assertEquals(plannedStopOf(state), { id: "stop 1", members: [2] });
+});
+
+Deno.test("plannedStopOf() returns null for a reload, which ends no session", () => {
+  const state = applyAccepted(openState(), { type: "task", kind: "reload", id: 2, inPlace: false, atMs: 0 });
+
+  assertEquals(plannedStopOf(state), null);
 });

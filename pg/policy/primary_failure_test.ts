@@ -1,12 +1,11 @@
-// Tests failure detection. The leader's verdict on the primary is "fine", "watch" (suspect, but not replaced), or the
-// reason for a failover.
+// Tests failure detection. The Raft leader's verdict on the primary is "fine", "watch" (suspect, but not replaced), or
+// the reason for a failover.
 //
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. `rule(standbys, k)`
-// is a sync rule. `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited
-// ("gone") or has been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms (epoch,
-// seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Node 1 is the primary of epoch 1 (an epoch is the term of one primary). Each commit waits for one of its standbys,
+// nodes 2 and 3. Every node has an agent, the process that manages its PostgreSQL, and `alive(report)` is a node whose
+// agent reports. An incarnation is the ID of a data directory: node 1 is registered with 10, and node 3 with 30.
 
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import {
   grantedState,
   member,
@@ -24,13 +23,15 @@ import {
   report,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
 import { assessPrimary } from "./primary_failure.ts";
 import type { AgentReport } from "./report/agent_report.ts";
 import type { FollowReport } from "./report/replication.ts";
 
+const FAILOVER_TIMEOUT_MS = 5000;
+
+// What a standby reports about its replication stream from node 1.
 const STREAMING: FollowReport = {
   epoch: 1,
   upstream: 1,
@@ -39,149 +40,276 @@ const STREAMING: FollowReport = {
   refused: false,
   unreachedMs: 0,
 };
-const SILENT: FollowReport = { ...STREAMING, silentMs: 5000 };
+const SILENT: FollowReport = { ...STREAMING, silentMs: FAILOVER_TIMEOUT_MS };
 const REFUSED: FollowReport = { ...STREAMING, streaming: false, refused: true };
 
-/** Standbys 2 and 3, with the given states of their replication streams. */
+/** A cluster whose commits wait for no standby. */
+const ASYNCHRONOUS = openState({ rules: [rule([], 0)] });
+
+const NO_PROMOTABLE_STANDBY = openState({
+  members: membersById(member(1), member(2, { maintenance: true }), member(3, { tags: { nofailover: true } })),
+});
+
+/** A node whose agent's port refuses connections, by default since a moment ago. */
+function agentExited({ agoMs } = { agoMs: 5 }): Observation {
+  return unheard("gone", agoMs);
+}
+
+/** A node whose agent does not answer. */
+function agentSilent({ forMs }: { forMs: number }): Observation {
+  return unheard("silent", forMs);
+}
+
+/** Standbys 2 and 3 with these streams, by default the same. Null is a standby without an upstream. */
 function standbys(second: FollowReport | null, third = second): Record<number, Observation> {
   return { 2: alive(report(2, { following: second })), 3: alive(report(3, { following: third })) };
 }
 
-function verdictOf(observations: Record<number, Observation>, state = openState(), phaseMs = 10_000): string {
-  const assessment = assessPrimary(state, policyInput(observations, { phaseMs }));
+function verdictOf(nodes: Record<number, Observation>, state = openState(), { phaseMs } = { phaseMs: 10_000 }): string {
+  const assessment = assessPrimary(state, policyInput(nodes, { phaseMs }));
   return assessment.kind === "lost" ? assessment.reason : assessment.kind;
 }
 
-Deno.test("the primary's own agent reports its failure (R7 a)", () => {
-  const verdictFor = (patch: Partial<AgentReport>): string =>
-    verdictOf({ 1: alive(primaryReport({}, patch)), ...standbys(STREAMING) });
-  assertEquals(verdictFor({}), "fine");
-  assertEquals(verdictFor(failed("postmaster_exited", 1)), "postmaster_exited");
-  assertEquals(verdictFor(failed("disk_full", 1)), "disk_full");
-  // A failure reported for another epoch does not count for this one (R10).
-  assertEquals(verdictFor(failed("postmaster_exited", 2)), "fine");
+/** The verdict when the primary's agent is alive with this report, and both standbys stream. */
+function verdictOnReport(latest: AgentReport | null): string {
+  return verdictOf({ 1: alive(latest), ...standbys(STREAMING) });
+}
+
+Deno.test("a primary that reports no failure is fine (R7 a)", () => {
+  assertEquals(verdictOnReport(primaryReport()), "fine");
 });
 
-Deno.test("a primary whose directory is gone or replaced is lost, and one that has not reported is not (R7 a)", () => {
-  const verdictFor = (latest: AgentReport | null): string => verdictOf({ 1: alive(latest), ...standbys(STREAMING) });
-  assertEquals(verdictFor(null), "watch");
-  assertEquals(verdictFor(report(1, { pledge: 0, incarnation: null })), "watch");
-  assertEquals(verdictFor(report(1, { state: "starting", incarnation: null })), "watch");
-  assertEquals(verdictFor(report(1, { incarnation: 11 })), "postmaster_exited");
-  assertEquals(verdictFor(report(1, { incarnation: null })), "postmaster_exited");
-
-  const empty = report(1, { pledge: 0, incarnation: null, state: "stopped", ...failed("postmaster_exited") });
-  assertEquals(verdictFor(empty), "postmaster_exited");
+Deno.test("a primary is replaced for the failure that its agent reports (R7 a)", () => {
+  assertEquals(verdictOnReport(primaryReport({}, failed("postmaster_exited"))), "postmaster_exited");
+  assertEquals(verdictOnReport(primaryReport({}, failed("disk_full"))), "disk_full");
 });
 
-Deno.test("a primary whose agent is down is lost once its WAL stream has stopped too (R7 b)", () => {
-  const cases = [
-    { agent: "gone", ms: 5, second: REFUSED, third: REFUSED, expected: "node_down" },
-    { agent: "gone", ms: 5, second: STREAMING, third: REFUSED, expected: "watch" },
-    { agent: "gone", ms: 5, second: STREAMING, third: STREAMING, expected: "watch" },
-    { agent: "gone", ms: 5, second: SILENT, third: REFUSED, expected: "node_down" },
-    { agent: "gone", ms: 5, second: SILENT, third: SILENT, expected: "watch" },
-    { agent: "silent", ms: 1000, second: REFUSED, third: REFUSED, expected: "node_down" },
-    { agent: "silent", ms: 4999, second: SILENT, third: SILENT, expected: "watch" },
-    { agent: "silent", ms: 5000, second: SILENT, third: SILENT, expected: "node_unreachable" },
-    { agent: "silent", ms: 4999, second: SILENT, third: STREAMING, expected: "watch" },
-    // Node 2's stream has ended but its connection is not refused, and no timeout has passed.
-    { agent: "gone", ms: 5, second: { ...REFUSED, refused: false }, third: REFUSED, expected: "watch" },
-  ] as const;
+Deno.test("a failure that is reported for another epoch is ignored (R10)", () => {
+  const otherEpoch = 2;
 
-  for (const { agent, ms, second, third, expected } of cases) {
-    const seen = { 1: unheard(agent, ms), ...standbys(second, third) };
-    assertEquals(verdictOf(seen), expected, JSON.stringify({ agent, ms, second, third }));
-  }
+  assertEquals(verdictOnReport(primaryReport({}, failed("postmaster_exited", otherEpoch))), "fine");
+});
+
+Deno.test("a primary whose data directory is missing or replaced counts as exited (R7 a)", () => {
+  assertEquals(verdictOnReport(report(1, { incarnation: null })), "postmaster_exited");
+  assertEquals(verdictOnReport(report(1, { incarnation: 11 })), "postmaster_exited");
+});
+
+Deno.test("a primary stays until its agent has made a conclusive report (R7 a)", () => {
+  assertEquals(verdictOnReport(null), "watch");
+  assertEquals(verdictOnReport(report(1, { incarnation: null, state: "starting" })), "watch");
+  // `pledge` is the newest epoch that the agent has saved, so this report may predate epoch 1.
+  assertEquals(verdictOnReport(report(1, { incarnation: null, pledge: 0 })), "watch");
+});
+
+Deno.test("a wiped primary is replaced if its agent reports a failure (R7 a)", () => {
+  const wiped = report(1, { pledge: 0, incarnation: null, state: "stopped", ...failed("postmaster_exited") });
+
+  assertEquals(verdictOnReport(wiped), "postmaster_exited");
+});
+
+Deno.test("a primary without an agent is replaced at once if its port refuses the standbys (R7 b)", () => {
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys(REFUSED) }), "node_down");
+  assertEquals(verdictOf({ 1: agentSilent({ forMs: 1000 }), ...standbys(REFUSED) }), "node_down");
+});
+
+Deno.test("one refused standby is enough if the other receives nothing (R7 b)", () => {
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys(SILENT, REFUSED) }), "node_down");
+});
+
+Deno.test("a primary without an agent stays while any standby receives its WAL (R7 b)", () => {
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys(STREAMING) }), "watch");
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys(STREAMING, REFUSED) }), "watch");
+  assertEquals(verdictOf({ 1: agentSilent({ forMs: 4999 }), ...standbys(SILENT, STREAMING) }), "watch");
+});
+
+Deno.test("a primary without an agent stays if a stream has only just ended without a refusal (R7 b)", () => {
+  const justEnded = { ...STREAMING, streaming: false };
+
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys(justEnded, REFUSED) }), "watch");
+});
+
+Deno.test("a silent primary is replaced once its agent has been absent for failover_timeout (R7 b)", () => {
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys(SILENT) }), "watch");
+  assertEquals(verdictOf({ 1: agentSilent({ forMs: FAILOVER_TIMEOUT_MS - 1 }), ...standbys(SILENT) }), "watch");
+  assertEquals(verdictOf({ 1: agentSilent({ forMs: FAILOVER_TIMEOUT_MS }), ...standbys(SILENT) }), "node_unreachable");
 });
 
 Deno.test("a report's age is added to the silence that it reports (R7 b)", () => {
-  const seen = (id: number, silentMs: number): Observation =>
-    alive(report(id, { following: { ...STREAMING, silentMs: 4600 } }), { silentMs });
-  const all = (ms: number): Record<number, Observation> => ({
-    1: unheard("silent", 5500),
-    2: seen(2, 400),
-    3: seen(3, ms),
-  });
+  const following = { ...STREAMING, silentMs: FAILOVER_TIMEOUT_MS - 400 };
+  const reportAged = (id: number, ms: number) => alive(report(id, { following }), { silentMs: ms });
+  const others = { 1: agentSilent({ forMs: 5500 }), 2: reportAged(2, 400) };
 
-  // The standbys reported 4600 ms of silence, so a report that is 400 ms old reaches the timeout.
-  assertEquals(verdictOf(all(400)), "node_unreachable");
-  assertEquals(verdictOf(all(399)), "watch");
+  assertEquals(verdictOf({ ...others, 3: reportAged(3, 399) }), "watch");
+  assertEquals(verdictOf({ ...others, 3: reportAged(3, 400) }), "node_unreachable");
 });
 
-Deno.test("a primary whose agent stays down is lost after the grace period, although it streams WAL (R7 c)", () => {
-  const seen = (ms: number): Record<number, Observation> => ({ 1: unheard("gone", ms), ...standbys(STREAMING) });
-  assertEquals(verdictOf(seen(4999)), "watch");
-  assertEquals(verdictOf(seen(5000)), "agent_down");
-
-  // A restarted agent gets a new grace period.
-  const returning = { ...unheard("gone", 9000), absentMs: 4999 };
-  assertEquals(verdictOf({ ...seen(0), 1: returning }), "watch");
-
-  // Without reports about the streams, the grace period applies as well.
-  const unanswered = { 1: unheard("gone", 4999), ...standbys(null) };
-  assertEquals(verdictOf(unanswered), "watch");
+Deno.test("a stream of another epoch does not keep a primary from being replaced (R7 b)", () => {
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys({ ...STREAMING, epoch: 0 }, REFUSED) }), "node_down");
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys({ ...REFUSED, epoch: 0 }, REFUSED) }), "node_down");
 });
 
-Deno.test("a primary whose agent was stopped on purpose is lost only when its WAL stops (R8)", () => {
+Deno.test("a refusal in another epoch does not prove that the primary is down (R7 b)", () => {
+  assertEquals(verdictOf({ 1: agentExited(), ...standbys({ ...REFUSED, epoch: 0 }) }), "watch");
+});
+
+Deno.test("a read replica's refused connection does not prove that the primary is down (R52)", () => {
+  const state = openState({ members: membersById(member(1), member(2), member(3), { ...member(4), isReplica: true }) });
+  const nodes = { 1: agentSilent({ forMs: 2000 }), ...standbys(SILENT), 4: alive(report(4, { following: REFUSED })) };
+
+  assertEquals(verdictOf(nodes, state), "watch");
+});
+
+Deno.test("a primary that still sends WAL is replaced once its agent has been down for 5 s (R7 c)", () => {
+  assertEquals(verdictOf({ 1: agentExited({ agoMs: 4999 }), ...standbys(STREAMING) }), "watch");
+  assertEquals(verdictOf({ 1: agentExited({ agoMs: 5000 }), ...standbys(STREAMING) }), "agent_down");
+});
+
+Deno.test("an agent's 5 s of grace start again when it is seen restarting (R7 c)", () => {
+  const restarted = { ...agentExited({ agoMs: 9000 }), absentMs: 4999 };
+
+  assertEquals(verdictOf({ 1: restarted, ...standbys(STREAMING) }), "watch");
+});
+
+Deno.test("an agent gets its 5 s of grace even if no standby follows its primary (R7 c)", () => {
+  assertEquals(verdictOf({ 1: agentExited({ agoMs: 4999 }), ...standbys(null) }), "watch");
+});
+
+Deno.test("a primary whose agent was stopped on purpose is replaced only when its WAL stops (R8)", () => {
   const state = openState({ members: membersById(member(1, { away: true }), member(2), member(3)) });
-  assertEquals(verdictOf({ 1: unheard("gone", 9000), ...standbys(STREAMING) }, state), "watch");
-  assertEquals(verdictOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_down");
+
+  assertEquals(verdictOf({ 1: agentExited({ agoMs: 9000 }), ...standbys(STREAMING) }, state), "watch");
+  assertEquals(verdictOf({ 1: agentExited({ agoMs: 9000 }), ...standbys(REFUSED) }, state), "node_down");
 });
 
-Deno.test("streaming from the primary of another epoch is no evidence (R7 b)", () => {
-  const old = { ...REFUSED, epoch: 0 };
-  assertEquals(verdictOf({ 1: unheard("gone", 5), ...standbys(old, REFUSED) }), "node_down");
-
-  const flows = { ...STREAMING, epoch: 0 };
-  assertEquals(verdictOf({ 1: unheard("gone", 5), ...standbys(flows, REFUSED) }), "node_down");
-  assertEquals(verdictOf({ 1: unheard("gone", 5), ...standbys(old, old) }), "watch");
+Deno.test("a new leader without any report from the primary waits for failover_timeout (R10)", () => {
+  assertEquals(verdictOf(standbys(SILENT), openState(), { phaseMs: FAILOVER_TIMEOUT_MS - 1 }), "watch");
+  assertEquals(verdictOf(standbys(SILENT), openState(), { phaseMs: FAILOVER_TIMEOUT_MS }), "node_unreachable");
 });
 
-Deno.test("a primary is not replaced if that could lose commits (R2, R6)", () => {
-  const primaryDown = { 1: unheard("gone", 9000), ...standbys(REFUSED) };
-  const single = { ...primaryDown, 3: unheard("gone", 9000, report(3)) };
+const PRIMARY_DOWN = { 1: agentExited({ agoMs: 9000 }), ...standbys(REFUSED) };
 
-  assertEquals(verdictOf(single), "watch");
+Deno.test("a primary that is down is replaced only if the WAL of both standbys is available (R2)", () => {
+  const standbyDown = unheard("gone", 9000, report(3));
+  const standbyReplaced = alive(report(3, { incarnation: 31 }));
+  const standbyWithoutPosition = alive(report(3, { position: null }));
 
-  const other = { ...primaryDown, 3: alive(report(3, { incarnation: 31 })) };
-  assertEquals(verdictOf(other), "watch");
-
-  const none = { ...primaryDown, 3: alive(report(3, { position: null })) };
-  assertEquals(verdictOf(none), "watch");
-  // k = 0: nobody but the primary covers it.
-  assertEquals(verdictOf(primaryDown, openState({ rules: [rule([], 0)] })), "watch");
-  assertEquals(verdictOf(primaryDown), "node_down");
+  assertEquals(verdictOf(PRIMARY_DOWN), "node_down");
+  assertEquals(verdictOf({ ...PRIMARY_DOWN, 3: standbyDown }), "watch");
+  assertEquals(verdictOf({ ...PRIMARY_DOWN, 3: standbyReplaced }), "watch");
+  assertEquals(verdictOf({ ...PRIMARY_DOWN, 3: standbyWithoutPosition }), "watch");
 });
 
-Deno.test("a winner that has not opened is replaced at once if it is down, and after failover_timeout if it is unreachable (R21)", () => {
-  const state = grantedState({ grants: grantedState().grants.map((single) => ({ ...single, promoted: false })) });
-  const others = { 1: alive(report(1)), 3: alive(report(3)) };
-
-  assertEquals(verdictOf({ ...others, 2: unheard("gone", 5) }, state), "node_down");
-  assertEquals(verdictOf({ ...others, 2: unheard("silent", 4999) }, state), "watch");
-  assertEquals(verdictOf({ ...others, 2: unheard("silent", 5000) }, state), "node_unreachable");
-  assertEquals(verdictOf({ 3: alive(report(3)), 2: unheard("gone", 5) }, state), "watch");
+Deno.test("a primary that is down is not replaced if its commits waited for no standby (R6)", () => {
+  assertEquals(verdictOf(PRIMARY_DOWN, ASYNCHRONOUS), "watch");
 });
 
-Deno.test("mode off replaces a primary only if its agent is there to seal it (R30)", () => {
-  const state = openState({ mode: "off", rules: [rule([], 0)] });
+/** A standby without a WAL position, as during a rewind. It has confirmed no commit after the epoch `followed`. */
+function rebuilding(id: number, { followed }: { followed: number }): Observation {
+  return alive(report(id, { position: null, followed, following: REFUSED }));
+}
+
+Deno.test("a standby without a WAL position allows a failover only if it never followed the epoch (R2)", () => {
+  const nodes = { 1: agentExited(), ...standbys(REFUSED) };
+
+  assertEquals(verdictOf({ ...nodes, 2: rebuilding(2, { followed: 0 }) }), "node_down");
+  assertEquals(verdictOf({ ...nodes, 2: rebuilding(2, { followed: 1 }) }), "watch");
+});
+
+Deno.test("a primary is not replaced while no standby has a WAL position (R6)", () => {
+  const nodes = { 1: agentExited(), 2: rebuilding(2, { followed: 0 }), 3: rebuilding(3, { followed: 0 }) };
+
+  assertEquals(verdictOf(nodes), "watch");
+});
+
+Deno.test("an unreachable primary stays if no standby may be promoted (R39)", () => {
+  assertEquals(verdictOf({ 1: agentSilent({ forMs: 9000 }), ...standbys(SILENT) }, NO_PROMOTABLE_STANDBY), "watch");
+});
+
+/** Node 2 has won a failover, but is not promoted yet. */
+const TAKEOVER = grantedState({ grants: grantedState().grants.map((grant) => ({ ...grant, promoted: false })) });
+const LOSERS = { 1: alive(report(1)), 3: alive(report(3)) };
+
+Deno.test("the winner of a failover is replaced at once if its agent exits (R21)", () => {
+  assertEquals(verdictOf({ ...LOSERS, 2: agentExited() }, TAKEOVER), "node_down");
+});
+
+Deno.test("the winner of a failover is replaced after failover_timeout if its agent is silent (R21)", () => {
+  assertEquals(verdictOf({ ...LOSERS, 2: agentSilent({ forMs: FAILOVER_TIMEOUT_MS - 1 }) }, TAKEOVER), "watch");
+  assertEquals(verdictOf({ ...LOSERS, 2: agentSilent({ forMs: FAILOVER_TIMEOUT_MS }) }, TAKEOVER), "node_unreachable");
+});
+
+Deno.test("the winner of a failover is not replaced if the one remaining node may lack commits (R21)", () => {
+  assertEquals(verdictOf({ 2: agentExited(), 3: alive(report(3)) }, TAKEOVER), "watch");
+});
+
+const MODE_OFF = { ...ASYNCHRONOUS, mode: "off" } as const;
+
+Deno.test("synchronous mode off never replaces a primary whose agent is down (R30)", () => {
   for (const stream of [REFUSED, SILENT, STREAMING, null]) {
-    assertEquals(verdictOf({ 1: unheard("gone", 900_000), ...standbys(stream) }, state), "watch");
+    assertEquals(verdictOf({ 1: agentExited({ agoMs: 900_000 }), ...standbys(stream) }, MODE_OFF), "watch");
   }
+});
+
+Deno.test("synchronous mode off replaces a primary whose agent reports a failure (R30)", () => {
   for (const reason of ["postmaster_exited", "postmaster_hung"] as const) {
-    assertEquals(verdictOf({ 1: alive(primaryReport({}, failed(reason))), ...standbys(SILENT) }, state), reason);
+    assertEquals(verdictOf({ 1: alive(primaryReport({}, failed(reason))), ...standbys(SILENT) }, MODE_OFF), reason);
   }
 });
 
-Deno.test("a leader without any report from the primary waits for failover_timeout (R10)", () => {
-  assertEquals(verdictOf(standbys(SILENT), openState(), 4999), "watch");
-  assertEquals(verdictOf(standbys(SILENT), openState(), 5000), "node_unreachable");
+const HUNG = primaryReport({}, failed("postmaster_hung"));
+
+Deno.test("a hung primary is replaced only if a standby can take over without loss (R39)", () => {
+  const nodes = { 1: alive(HUNG), ...standbys(STREAMING) };
+
+  assertEquals(verdictOf(nodes), "postmaster_hung");
+  assertEquals(verdictOf({ ...nodes, 3: agentExited({ agoMs: 5000 }) }), "watch");
+  assertEquals(verdictOf(nodes, NO_PROMOTABLE_STANDBY), "watch");
+  assertEquals(verdictOf(nodes, ASYNCHRONOUS), "watch");
 });
 
-Deno.test("a lost primary starts one attempt on the next epoch (R10, R11)", () => {
-  const seen = { 1: unheard("gone", 5), ...standbys(REFUSED) };
-  assertEquals(decide(openState(), policyInput(seen)).command, {
+/** The stream of a standby that has been unable to connect for this long. */
+function cutOffFor(unreachedMs: number): FollowReport {
+  return { ...STREAMING, streaming: false, unreachedMs };
+}
+
+Deno.test("a healthy primary is replaced once no standby has reached it for failover_timeout (R39, R40)", () => {
+  const primary = alive(primaryReport());
+  const longCutOff = cutOffFor(9000);
+
+  assertEquals(verdictOf({ 1: primary, ...standbys(cutOffFor(0), longCutOff) }), "fine");
+  assertEquals(verdictOf({ 1: primary, ...standbys(cutOffFor(FAILOVER_TIMEOUT_MS - 1), longCutOff) }), "fine");
+  assertEquals(verdictOf({ 1: primary, ...standbys(cutOffFor(FAILOVER_TIMEOUT_MS), longCutOff) }), "unreachable");
+});
+
+Deno.test("a primary that no standby reaches gets 9 s longer if it waits 300 ms for the CPU (R40)", () => {
+  const primary = alive(primaryReport({}, { cpuWaitMs: 300 }));
+  const limitMs = FAILOVER_TIMEOUT_MS + 9000;
+
+  assertEquals(verdictOf({ 1: primary, ...standbys(cutOffFor(limitMs - 1)) }), "fine");
+  assertEquals(verdictOf({ 1: primary, ...standbys(cutOffFor(limitMs)) }), "unreachable");
+});
+
+Deno.test("a primary that no standby reaches is replaced within 85 s, however long it waits for the CPU (R40)", () => {
+  const primary = alive(primaryReport({}, { cpuWaitMs: 60_000 }));
+
+  assertEquals(verdictOf({ 1: primary, ...standbys(cutOffFor(85_000)) }), "unreachable");
+});
+
+Deno.test("a primary with a system error is replaced only by a standby that is known to have none (R9)", () => {
+  const others = { 1: alive(primaryReport({}, failed("system_error"))), 2: alive(report(2, { hasSystemError: true })) };
+
+  assertEquals(verdictOf({ ...others, 3: alive(report(3, { hasSystemError: false })) }), "system_error");
+  assertEquals(verdictOf({ ...others, 3: alive(report(3, { hasSystemError: true })) }), "watch");
+  assertEquals(verdictOf({ ...others, 3: alive(report(3)) }), "watch", "node 3 has not been checked");
+});
+
+Deno.test("decide() starts a failover to the next epoch when the primary is down (R10, R11)", () => {
+  const input = policyInput({ 1: agentExited({ agoMs: 5 }), ...standbys(REFUSED) }, { wallMs: 50_000 });
+
+  const { command } = decide(openState(), input);
+
+  assertEquals(command, {
     type: "attempt",
     epoch: 2,
     expected: { kind: "open", epoch: 1 },
@@ -191,102 +319,44 @@ Deno.test("a lost primary starts one attempt on the next epoch (R10, R11)", () =
     lostAtMs: 49_995,
     atMs: 50_000,
   });
-  assertEquals(commandTypeOf(decide(sealingState(), policyInput(seen))), null);
 });
 
-Deno.test("a standby without a WAL position allows a failover only if it never followed the epoch and another has data (R2, R6)", () => {
-  const primaryDown = { 1: unheard("gone", 5) };
-  const withoutPosition = (id: number, followed: number): Observation =>
-    alive(report(id, { position: null, followed, following: REFUSED }));
-  const last = alive(report(3, { following: REFUSED }));
-  const kindWith = (second: Observation, third: Observation): string =>
-    verdictOf({ ...primaryDown, 2: second, 3: third });
+Deno.test("decide() starts no second failover while one is running (R10)", () => {
+  const input = policyInput({ 1: agentExited(), ...standbys(REFUSED) });
 
-  assertEquals(kindWith(withoutPosition(2, 0), last), "node_down");
-  assertEquals(kindWith(withoutPosition(2, 1), last), "watch");
-  assertEquals(kindWith(withoutPosition(2, 0), withoutPosition(3, 0)), "watch");
+  assertEquals(commandTypeOf(decide(sealingState(), input)), null);
 });
 
-Deno.test("no failover starts while failover is paused, and a finding reports that (R33)", () => {
-  const seen = { 1: unheard("gone", 5), ...standbys(REFUSED) };
-  const { command, findings } = decide(openState({ paused: true }), policyInput(seen));
+Deno.test("there is no primary to lose while a failover is choosing the next one", () => {
+  assertEquals(verdictOf({}, sealingState()), "fine");
+});
+
+Deno.test("decide() counts downtime from the last evidence that a commit could succeed", () => {
+  const input = policyInput({ 1: alive(HUNG, { sinceCommitMs: 7000 }), ...standbys(STREAMING) });
+
+  const { command } = decide(openState(), input);
+
+  assert(command?.type === "attempt");
+  assertEquals(command.lostAtMs, command.atMs - 7000);
+});
+
+Deno.test("decide() only reports a lost primary while failover is paused (R33)", () => {
+  const input = policyInput({ 1: agentExited(), ...standbys(REFUSED) });
+
+  const { command, findings } = decide(openState({ paused: true }), input);
 
   assertEquals(command, null);
   assertEquals(findings.map(({ kind }) => kind), ["lost", "paused"]);
 });
 
-Deno.test("there is no primary to lose while members seal", () => {
-  assertEquals(verdictOf({}, sealingState()), "fine");
-});
+Deno.test("decide() restarts a stopped primary while failover is paused only if it still has its data (R33)", () => {
+  const commandFor = (latest: AgentReport) =>
+    commandTypeOf(decide(openState({ paused: true }), policyInput({ 1: alive(latest), ...standbys(REFUSED) })));
 
-const HUNG = primaryReport({}, failed("postmaster_hung", 1));
+  for (const reason of ["postmaster_exited", "restart"] as const) {
+    const stopped = primaryReport({}, failed(reason));
 
-Deno.test("a slow primary is stopped only if somebody can take over (R39)", () => {
-  const kindWith = (state: ClusterState, third: Observation): string =>
-    assessPrimary(state, policyInput({ 1: alive(HUNG), 2: alive(report(2)), 3: third })).kind;
-  const barred = membersById(member(1), member(2, { maintenance: true }), member(3, { tags: { nofailover: true } }));
-
-  assertEquals(kindWith(openState(), alive(report(3))), "lost");
-  assertEquals(kindWith(openState(), unheard("gone", 5000)), "watch");
-  assertEquals(kindWith(openState({ members: barred }), alive(report(3))), "watch");
-  assertEquals(kindWith(openState({ rules: [rule([], 0)] }), alive(report(3))), "watch");
-});
-
-Deno.test("a primary that too few standbys reach is replaced, later if it is short of CPU time (R39, R40)", () => {
-  const cutOff = (id: number, unreachedMs: number): Observation =>
-    alive(report(id, { following: { ...STREAMING, streaming: false, unreachedMs } }));
-  const kindAt = (second: number, third: number): string =>
-    assessPrimary(openState(), policyInput({ 1: alive(primaryReport()), 2: cutOff(2, second), 3: cutOff(3, third) }))
-      .kind;
-
-  assertEquals([kindAt(5000, 9000), kindAt(4999, 9000), kindAt(0, 9000)], ["lost", "fine", "fine"]);
-
-  // CPU waits on the primary extend the timeout, up to a limit.
-  const starvedAt = (ms: number, cpuWaitMs: number): string =>
-    assessPrimary(
-      openState(),
-      policyInput({ 1: alive(primaryReport({}, { cpuWaitMs })), 2: cutOff(2, ms), 3: cutOff(3, ms) }),
-    ).kind;
-  assertEquals([starvedAt(13_999, 300), starvedAt(14_000, 300), starvedAt(85_000, 60_000)], ["fine", "lost", "lost"]);
-});
-
-Deno.test("during a pause a stopped primary restarts only if it still has its data (R33)", () => {
-  for (const lost of ["postmaster_exited", "restart"] as const) {
-    const commandFor = (patch: Partial<AgentReport>): string | undefined =>
-      decide(
-        openState({ paused: true }),
-        policyInput({ 1: alive(primaryReport({}, { ...failed(lost), ...patch })), ...standbys(REFUSED) }, {
-          phaseMs: 10_000,
-        }),
-      ).command?.type;
-    assertEquals([commandFor({}), commandFor({ incarnation: null })], ["attempt", undefined]);
+    assertEquals(commandFor(stopped), "attempt");
+    assertEquals(commandFor({ ...stopped, incarnation: null }), null);
   }
-});
-
-Deno.test("a standby with a system error is no successor, so a shared cause starts no failover (R9)", () => {
-  const failing = alive(primaryReport({}, failed("system_error")));
-  const broken = (id: number): Observation => alive(report(id, { hasSystemError: true }));
-
-  assertEquals(verdictOf({ 1: failing, 2: broken(2), 3: alive(report(3, { hasSystemError: false })) }), "system_error");
-  assertEquals(verdictOf({ 1: failing, 2: broken(2), 3: alive(report(3)) }), "watch", "it has not been checked");
-  assertEquals(verdictOf({ 1: failing, 2: broken(2), 3: broken(3) }), "watch");
-});
-
-Deno.test("an unreachable primary stays if no standby may be promoted (R39)", () => {
-  const members = membersById(member(1), member(2, { maintenance: true }), member(3, { tags: { nofailover: true } }));
-  assertEquals(verdictOf({ 1: unheard("silent", 9000), ...standbys(SILENT) }, openState({ members })), "watch");
-});
-
-Deno.test("downtime runs from the last evidence that a commit could succeed", () => {
-  const input = policyInput({ 1: alive(HUNG, { sinceCommitMs: 7000 }), ...standbys(STREAMING) });
-  const { command } = decide(openState(), input);
-
-  assertEquals(command?.type === "attempt" && command.atMs - command.lostAtMs, 7000);
-});
-
-Deno.test("a read replica's refused connection does not prove that the primary is down (R52)", () => {
-  const state = openState({ members: membersById(member(1), member(2), member(3), { ...member(4), isReplica: true }) });
-  const seen = { 1: unheard("silent", 2000), ...standbys(SILENT), 4: alive(report(4, { following: REFUSED })) };
-
-  assertEquals(verdictOf(seen, state), "watch");
 });

@@ -1,13 +1,14 @@
-// Tests what the Raft leader decides while members seal: to wait, to order a catch-up, or to grant the epoch.
+// Tests what the Raft leader decides during a failover or a switchover.
 //
-// `membersSealedAt()` maps node IDs to their final LSNs. `outcome()` returns the leader's command and the node that it
-// selects, or what the leader waits for and null. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and
-// 3. `copy(id)` identifies a node's data directory (incarnation 10 * id by default), and `rule(standbys, k)` is a sync
-// rule. `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or
-// has been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms (epoch, seal, grant,
-// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Each node first seals: it stops receiving WAL and reports its final LSN. `membersSealedAt()` maps node IDs to those
+// LSNs. The leader then waits, orders a catch-up (one node fetches WAL from another), or grants the next epoch (the
+// term of a primary) to a winner. A sync rule, `rule(standbys, required)`, says which standbys had to confirm each
+// commit. The sealed nodes cover it if one of them is certain to have every such commit.
+//
+// By default node 1 was the primary of epoch 1, and needed one of nodes 2 and 3. `copy(id)` is the data directory that
+// is registered for a node. Its ID, the incarnation, is ten times the node's.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertGreater } from "@std/assert";
 import {
   applyAccepted,
   copy,
@@ -26,342 +27,420 @@ import {
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { fiveNodes, membersSealedAt, type ObservedMembers, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
-import type { ClusterState } from "../cluster/mod.ts";
+import type { AttemptKind, ClusterState, DatabaseNode, GrantCommand } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
+import type { AgentReport } from "./report/agent_report.ts";
 
-Deno.test("a member in maintenance is granted no epoch, but its data directory counts", () => {
-  const state = sealingState({ members: membersById(member(1), member(2, { maintenance: true }), member(3)) });
-  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), state), ["grant", 3]);
-});
+/** A node whose process has just exited. */
+const DOWN = unheard("gone", 5);
 
-Deno.test("no epoch is granted until the sealed members cover every sync rule in effect (R2)", () => {
-  assertEquals(outcome({}), ["uncovered", null]);
-  assertEquals(outcome(membersSealedAt({ 2: 100 })), ["uncovered", null]);
-  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 90 })), ["grant", 2]);
-  assertEquals(outcome(membersSealedAt({ 1: 100 })), ["grant", 1]);
+const NOFAILOVER = { tags: { nofailover: true } };
 
-  const twoState = sealingState({
-    rules: [rule([2, 3], 1), rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) })],
+/** The leader's decision `phaseMs` after the start, such as "grant to 2", "catch_up to 2" or "wait: uncovered". */
+function decision(nodes: ObservedMembers, state = sealingState(), { phaseMs } = { phaseMs: 10_000 }): string {
+  const [kind, id] = outcome(nodes, state, phaseMs);
+  if (id !== null) return `${kind} to ${id}`;
+  return kind === "catch_up" ? "cancel catch_up" : `wait: ${kind}`;
+}
+
+/** Asserts that the leader grants the epoch, and returns that command. */
+function grantFor(nodes: ObservedMembers, state = sealingState(), { phaseMs } = { phaseMs: 10_000 }): GrantCommand {
+  const { command } = decide(state, policyInput(nodes, { phaseMs }));
+  assert(command?.type === "grant");
+  return command;
+}
+
+/** The default members, with one replaced or added. */
+function membersWith(changed: DatabaseNode): ClusterState["members"] {
+  return membersById(member(1), member(2), member(3), changed);
+}
+
+function requested(attempt: AttemptKind): ClusterState {
+  return sealingState({ phase: { kind: "sealing", epoch: 2, attempt, catchUp: null } });
+}
+
+/** The failover to epoch 3. Epoch 2 forked at LSN 100, by default with node 2 as the winner. */
+function secondFailover(patch: Partial<ClusterState>): ClusterState {
+  return sealingState({
     phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
+    ...patch,
   });
-  const sealedInEpoch3 = (id: number): Observation => alive(sealedReport(id, 100, { sealed: 3, pledge: 3 }));
+}
 
-  assertEquals(outcome({ 1: sealedInEpoch3(1) }, twoState), ["uncovered", null]);
-  assertEquals(outcome({ 1: sealedInEpoch3(1), 3: sealedInEpoch3(3) }, twoState), ["grant", 1]);
+const EPOCH_2_RULE = rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) });
+
+/** A node that has sealed for epoch 3. */
+function sealedAgain(id: number, position: AgentReport["position"], patch: Partial<AgentReport> = {}): Observation {
+  return alive(report(id, { state: "sealed", pledge: 3, sealed: 3, following: null, position, ...patch }));
+}
+
+Deno.test("no epoch is granted while an unsealed standby may be the only one with some commit (R2)", () => {
+  assertEquals(decision({}), "wait: uncovered");
+  assertEquals(decision(membersSealedAt({ 2: 100 })), "wait: uncovered");
 });
 
-Deno.test("a report does not count if it is for another attempt, has no position or names another data directory (R3, R10, R11)", () => {
-  const good = membersSealedAt({ 2: 100 });
-  const others = [
-    sealedReport(3, 90, { sealed: 1 }),
-    sealedReport(3, 90, { sealed: 0 }),
-    sealedReport(3, 90, { position: null }),
-    sealedReport(3, 90, { incarnation: null }),
-    sealedReport(3, 90, { incarnation: 31 }),
-  ];
-
-  for (const other of others) {
-    assertEquals(outcome({ ...good, 3: alive(other) }), ["uncovered", null]);
-  }
+Deno.test("the standby with the most WAL wins once both have sealed (R2)", () => {
+  assertEquals(decision(membersSealedAt({ 2: 100, 3: 90 })), "grant to 2");
 });
 
-Deno.test("an ineligible member covers and is a source, and the best of the others catches up first (R16)", () => {
-  const state = sealingState({ members: membersById(member(1), member(2), member(3, { tags: { nofailover: true } })) });
-  const seen = membersSealedAt({ 2: 80, 3: 100 });
-  const { command } = decide(state, policyInput(seen));
+Deno.test("the old primary's seal alone covers its sync rule (R2)", () => {
+  assertEquals(decision(membersSealedAt({ 1: 100 })), "grant to 1");
+});
 
-  assertEquals(command, {
-    type: "catch_up",
-    epoch: 2,
-    catchUp: { source: copy(3), target: copy(2), epoch: 1, lsn: 100 },
+Deno.test("every sync rule in effect must be covered (R2)", () => {
+  const state = secondFailover({ rules: [rule([2, 3], 1), EPOCH_2_RULE] });
+  const position = { epoch: 1, lsn: 100 };
+
+  assertEquals(decision({ 1: sealedAgain(1, position) }, state), "wait: uncovered");
+  assertEquals(decision({ 1: sealedAgain(1, position), 3: sealedAgain(3, position) }, state), "grant to 1");
+});
+
+const INVALID_SEALS: Record<string, Partial<AgentReport>> = {
+  "is sealed for an earlier epoch": { sealed: 1 },
+  "is not sealed": { sealed: 0 },
+  "has no WAL position": { position: null },
+  "has no data directory": { incarnation: null },
+  "has another data directory than the sync rule names": { incarnation: 31 },
+};
+
+for (const [flaw, patch] of Object.entries(INVALID_SEALS)) {
+  Deno.test(`a standby covers nothing if it ${flaw} (R3, R10, R11)`, () => {
+    const nodes = { ...membersSealedAt({ 2: 100 }), 3: alive(sealedReport(3, 90, patch)) };
+
+    assertEquals(decision(nodes), "wait: uncovered");
   });
-  assert(command);
+}
 
-  const catchingUp = applyAccepted(state, command);
-  assertEquals(outcome(seen, catchingUp), ["catching_up", null]);
-  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), catchingUp), ["grant", 2]);
+/** The failover after node 1 has also been the primary of epoch 2. */
+const AFTER_NODE_1_TWICE = secondFailover({
+  grants: [grantAt(1), grantAt(2)],
+  rules: [rule([2, 3], 1, { number: 2, epoch: 2 })],
 });
 
-Deno.test("a failover waits for a read replica's WAL only if a commit may depend on it (R52)", () => {
-  const members = membersById(member(1), member(2), member(3), { ...member(4), isReplica: true });
-  assertEquals(outcome(membersSealedAt({ 2: 80, 3: 70, 4: 100 }), sealingState({ members })), ["grant", 2]);
+Deno.test("a standby without a WAL position counts as sealed only for epochs that it never followed (R2, R3)", () => {
+  const node3 = sealedAgain(3, { epoch: 2, lsn: 50 });
 
-  const stillNamed = sealingState({ members, rules: [rule([2, 3, 4], 2)] });
-  assertEquals(outcome(membersSealedAt({ 2: 80, 4: 100 }), stillNamed), ["catch_up", 2]);
+  assertEquals(decision({ 2: sealedAgain(2, null, { followed: 1 }), 3: node3 }, AFTER_NODE_1_TWICE), "grant to 3");
+  assertEquals(decision({ 2: sealedAgain(2, null, { followed: 2 }), 3: node3 }, AFTER_NODE_1_TWICE), "wait: uncovered");
 });
 
-Deno.test("a catch-up keeps its target unless that node goes down (R16)", () => {
-  const state = fiveNodes({ 5: { nofailover: true } });
-  const first = membersSealedAt({ 2: 80, 3: 70, 4: 60, 5: 100 });
-  const { command } = decide(state, policyInput(first));
-
-  assert(command?.type === "catch_up" && command.catchUp?.target.id === 2);
-
-  const catchingUp = applyAccepted(state, command);
-  const streaming = { ...membersSealedAt({ 3: 70, 4: 60, 5: 100 }), 2: alive(report(2, { pledge: 2 })) };
-
-  assertEquals(outcome(streaming, catchingUp), ["catching_up", null]);
-
-  const dead = { ...streaming, 2: unheard("gone", 5) };
-  assertEquals(outcome(dead, catchingUp), ["catch_up", 3]);
+Deno.test("a standby without a WAL position does not cover a sync rule alone (R2)", () => {
+  assertEquals(decision({ 2: sealedAgain(2, null, { followed: 1 }) }, AFTER_NODE_1_TWICE), "wait: uncovered");
 });
 
-Deno.test("a member with another history than the source is no catch-up target: it would have to rewind (R16, R29)", () => {
-  const state = sealingState({
-    members: membersById(member(1), member(2), member(3, { tags: { nofailover: true } })),
-    grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
-    rules: [rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) })],
-    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
-  });
-  const sealedAt = (id: number, epoch: number, lsn: number): Observation =>
-    alive(sealedReport(id, 0, { sealed: 3, position: { epoch, lsn } }));
-  const source = { 3: sealedAt(3, 2, 250) };
+Deno.test("synchronous mode off grants only after the old primary has sealed, however long it is down (R30)", () => {
+  const state = sealingState({ mode: "off", rules: [rule([], 0)] });
+  const downMs = 900_000;
+  const primaryDown = { ...membersSealedAt({ 2: 100, 3: 100 }), 1: unheard("gone", downMs, primaryReport()) };
 
-  assertEquals(outcome({ ...source, 1: sealedAt(1, 1, 101) }, state), ["highest_unreachable", null]);
+  assertEquals(decision(primaryDown, state, { phaseMs: downMs }), "wait: uncovered");
+  assertEquals(decision(membersSealedAt({ 1: 100, 2: 100, 3: 100 }), state), "grant to 1");
+});
 
-  const seen = { ...source, 1: sealedAt(1, 1, 100) };
-  assertEquals(outcome(seen, state), ["catch_up", 1]);
+Deno.test("a node in maintenance helps to cover the sync rule, but does not win", () => {
+  const state = sealingState({ members: membersWith(member(2, { maintenance: true })) });
 
-  const { command } = decide(state, policyInput(seen));
+  assertEquals(decision(membersSealedAt({ 2: 100, 3: 100 }), state), "grant to 3");
+});
+
+Deno.test("a node that is leaving does not win (R18)", () => {
+  const state = sealingState({ members: membersWith(member(2, { leaving: true })) });
+
+  assertEquals(decision(membersSealedAt({ 2: 100, 3: 100 }), state), "grant to 3");
+});
+
+/** Node 2 with a fresh clone, which is not registered yet. */
+const UNREGISTERED_CLONE = alive(sealedReport(2, 100, { incarnation: 21 }));
+
+Deno.test("an unregistered clone does not win (R3)", () => {
+  const state = sealingState({ members: membersWith(member(1, NOFAILOVER)) });
+
+  assertEquals(decision({ ...membersSealedAt({ 1: 100, 3: 90 }), 2: UNREGISTERED_CLONE }, state), "catch_up to 3");
+});
+
+Deno.test("a read replica's WAL is fetched only if a sync rule still names it (R52)", () => {
+  const members = membersWith({ ...member(4), isReplica: true });
+  const unnamed = sealingState({ members });
+  const named = sealingState({ members, rules: [rule([2, 3, 4], 2)] });
+
+  assertEquals(decision(membersSealedAt({ 2: 80, 3: 70, 4: 100 }), unnamed), "grant to 2");
+  assertEquals(decision(membersSealedAt({ 2: 80, 4: 100 }), named), "catch_up to 2");
+});
+
+const NODE_3_MAY_NOT_WIN = sealingState({ members: membersWith(member(3, NOFAILOVER)) });
+const CATCH_UP_FROM_3 = {
+  type: "catch_up",
+  epoch: 2,
+  catchUp: { source: copy(3), target: copy(2), epoch: 1, lsn: 100 },
+} as const;
+
+Deno.test("a standby catches up from a node that has more WAL but may not win (R16)", () => {
+  const { command } = decide(NODE_3_MAY_NOT_WIN, policyInput(membersSealedAt({ 2: 80, 3: 100 })));
+
+  assertEquals(command, CATCH_UP_FROM_3);
+});
+
+Deno.test("the target of a catch-up wins once it has all the source's WAL (R16)", () => {
+  const state = applyAccepted(NODE_3_MAY_NOT_WIN, CATCH_UP_FROM_3);
+
+  assertEquals(decision(membersSealedAt({ 2: 80, 3: 100 }), state), "wait: catching_up");
+  assertEquals(decision(membersSealedAt({ 2: 100, 3: 100 }), state), "grant to 2");
+});
+
+const NODE_5_MAY_NOT_WIN = fiveNodes({ 5: { nofailover: true } });
+
+/** Node 2 catches up from node 5, and is unsealed meanwhile. */
+const CATCHING_UP = applyAccepted(NODE_5_MAY_NOT_WIN, {
+  type: "catch_up",
+  epoch: 2,
+  catchUp: { source: copy(5), target: copy(2), epoch: 1, lsn: 100 },
+});
+const DURING_CATCH_UP = { ...membersSealedAt({ 3: 70, 4: 60, 5: 100 }), 2: alive(report(2, { pledge: 2 })) };
+
+Deno.test("the eligible node with the most WAL is the target of a catch-up (R16)", () => {
+  assertEquals(decision(membersSealedAt({ 2: 80, 3: 70, 4: 60, 5: 100 }), NODE_5_MAY_NOT_WIN), "catch_up to 2");
+});
+
+Deno.test("a catch-up continues while its source and its target are alive (R16)", () => {
+  assertEquals(decision(DURING_CATCH_UP, CATCHING_UP), "wait: catching_up");
+});
+
+Deno.test("a catch-up gets another target if the first goes down (R16)", () => {
+  assertEquals(decision({ ...DURING_CATCH_UP, 2: DOWN }, CATCHING_UP), "catch_up to 3");
+});
+
+Deno.test("a catch-up is cancelled if its source exits or is silent for 1 s (R12, R16)", () => {
+  const lastReport = sealedReport(5, 100);
+
+  assertEquals(decision({ ...DURING_CATCH_UP, 5: unheard("gone", 5, lastReport) }, CATCHING_UP), "cancel catch_up");
+  assertEquals(
+    decision({ ...DURING_CATCH_UP, 5: unheard("silent", 1000, lastReport) }, CATCHING_UP),
+    "cancel catch_up",
+  );
+});
+
+// Below, only node 3 has WAL of epoch 2, and it may not win. Node 1 has diverged if its WAL goes beyond LSN 100.
+const NEWEST_WAL = sealedAgain(3, { epoch: 2, lsn: 250 });
+const DIVERGED = sealedAgain(1, { epoch: 1, lsn: 101 });
+const AFTER_EPOCH_2_OPENED = secondFailover({ members: membersWith(member(3, NOFAILOVER)), rules: [EPOCH_2_RULE] });
+
+Deno.test("a node of an older epoch catches up to a newer one if it has not diverged (R16)", () => {
+  const nodes = { 1: sealedAgain(1, { epoch: 1, lsn: 100 }), 3: NEWEST_WAL };
+
+  const { command } = decide(AFTER_EPOCH_2_OPENED, policyInput(nodes));
+
   assert(command?.type === "catch_up");
+  assertEquals(command.catchUp?.target.id, 1);
   assertEquals(command.catchUp?.epoch, 2);
 });
 
-Deno.test("a diverged member that covers every rule wins if only an ineligible one has newer WAL (R16, R21)", () => {
-  // Node 2 won epoch 2, and was lost before it opened. Node 3 has its WAL, and the old primary has a longer epoch 1.
-  const position = (epoch: number, lsn: number) => ({ sealed: 3, position: { epoch, lsn } });
-  const seen = { 1: alive(sealedReport(1, 0, position(1, 101))), 3: alive(sealedReport(3, 0, position(2, 250))) };
-  const ineligible = [
-    member(3, { tags: { nofailover: true } }),
-    member(3, { maintenance: true }),
-    // Its new clone is not registered yet.
-    member(3, { incarnation: 31 }),
-  ];
+Deno.test("a diverged node can't catch up, because it would need a rewind (R16, R29)", () => {
+  assertEquals(decision({ 1: DIVERGED, 3: NEWEST_WAL }, AFTER_EPOCH_2_OPENED), "wait: highest_unreachable");
+});
 
-  for (const third of ineligible) {
-    const state = sealingState({
-      members: membersById(member(1), member(2), third),
-      grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
-      phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
-    });
+Deno.test("a diverged node wins if the newer WAL has no acknowledged commit and no eligible holder (R16, R21)", () => {
+  const ineligible = [member(3, NOFAILOVER), member(3, { maintenance: true }), member(3, { incarnation: 31 })];
 
-    assertEquals(outcome(seen, state), ["grant", 1]);
+  for (const node3 of ineligible) {
+    const state = secondFailover({ members: membersWith(node3) });
+
+    assertEquals(decision({ 1: DIVERGED, 3: NEWEST_WAL }, state), "grant to 1");
   }
 });
 
-Deno.test("a catch-up ends with its source, so that its target seals again (R12, R16)", () => {
-  const state = applyAccepted(fiveNodes({ 5: { nofailover: true } }), {
-    type: "catch_up",
-    epoch: 2,
-    catchUp: { source: copy(5), target: copy(2), epoch: 1, lsn: 100 },
-  });
-  const rest = { ...membersSealedAt({ 3: 70, 4: 60 }), 2: alive(report(2, { pledge: 2 })) };
-  const down = { ...rest, 5: unheard("gone", 5, sealedReport(5, 100)) };
+Deno.test("a grant's sync rule names all other nodes, even one that is down (R1, R6)", () => {
+  const { standbys, required } = grantFor({ ...membersSealedAt({ 2: 100, 3: 90 }), 1: DOWN });
 
-  assertEquals(outcome(down, state), ["catch_up", null]);
-
-  const silent = { ...rest, 5: unheard("silent", 1000, sealedReport(5, 100)) };
-  assertEquals(outcome(silent, state), ["catch_up", null]);
-
-  const sourceAlive = { ...rest, ...membersSealedAt({ 5: 100 }) };
-  assertEquals(outcome(sourceAlive, state), ["catching_up", null]);
+  assertEquals(standbys, [copy(1), copy(3)]);
+  assertEquals(required, 1);
 });
 
-Deno.test("a grant has a sync rule of all counted members, even those that are down, and an unused timeline (R1, R6, R17)", () => {
-  const seen = {
-    ...membersSealedAt({ 2: 100 }),
-    3: alive(sealedReport(3, 90, { timeline: 7 })),
-    1: unheard("gone", 5),
-  };
-  const { command } = decide(sealingState(), policyInput(seen));
+Deno.test("a grant records that the new epoch safely forks at the winner's position (R1)", () => {
+  const { parent, startLsn, coverage } = grantFor({ ...membersSealedAt({ 2: 100, 3: 90 }), 1: DOWN });
 
-  assert(command?.type === "grant");
-  assertEquals(command.standbys, [copy(1), copy(3)]);
-  assertEquals([command.required, command.timeline], [1, 11]);
-  assertEquals([command.parent, command.startLsn], [1, 100]);
-  assertEquals(command.coverage, "covered");
+  assertEquals(parent, 1);
+  assertEquals(startLsn, 100);
+  assertEquals(coverage, "covered");
+});
+
+Deno.test("a granted timeline leaves three unused above the highest that any node reports (R17)", () => {
+  const nodes = { ...membersSealedAt({ 2: 100 }), 3: alive(sealedReport(3, 90, { timeline: 7 })), 1: DOWN };
+
+  assertEquals(grantFor(nodes).timeline, 11);
 });
 
 Deno.test("a granted timeline is above those that a manual promotion could create (R17, T27)", () => {
-  const { command } = decide(sealingState(), policyInput(membersSealedAt({ 2: 1, 3: 1 })));
-  assert(command?.type === "grant");
+  const { timeline } = grantFor(membersSealedAt({ 2: 1, 3: 1 }));
+
   // Manual promotions from epoch 1's timeline, 2, would create timelines 3 and 4.
-  assert(command.timeline > 4);
+  assertGreater(timeline, 4);
 });
 
-Deno.test("of two database nodes the last one is granted the degraded rule, and waits in mode strict (R6, R20)", () => {
-  const twoState = (mode: "quorum" | "strict"): ClusterState =>
-    sealingState({ mode, members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
-  const ruleOf = (other: ObservedMembers, mode: "quorum" | "strict", phaseMs = 10_000): number[] => {
-    const seen = { ...membersSealedAt({ 2: 100 }), ...other };
-    const { command } = decide(twoState(mode), policyInput(seen, { phaseMs }));
-
-    assert(command?.type === "grant");
-
-    return [command.required, command.standbys.length];
-  };
-
-  // `ruleOf()` returns k and the number of standbys in the granted rule.
-  const down = { 1: unheard("gone", 5) };
-  assertEquals(ruleOf(down, "quorum"), [0, 0]);
-  assertEquals(ruleOf(down, "strict"), [1, 1]);
-  assertEquals(ruleOf({ 1: alive(null) }, "quorum"), [1, 1]);
-  // Without any report from node 1, the leader keeps it in the rule until failover_timeout has passed.
-  assertEquals(ruleOf({}, "quorum", 4999), [1, 1]);
-  assertEquals(ruleOf({}, "quorum", 5000), [0, 0]);
-});
-
-Deno.test("mode off grants only after the old primary has sealed, however long it is down (R30)", () => {
-  const off = sealingState({ mode: "off", rules: [rule([], 0)] });
-  const down = { ...membersSealedAt({ 2: 100, 3: 100 }), 1: unheard("gone", 900_000, primaryReport()) };
-
-  assertEquals(outcome(down, off, 900_000), ["uncovered", null]);
-  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 100, 3: 100 }), off), ["grant", 1]);
-});
-
-Deno.test("a data directory that streamed an epoch without recording it covers it, and is not chosen (R2, R3, R14)", () => {
-  const state = sealingState({
-    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
-    grants: [grantAt(1), grantAt(2)],
-    rules: [rule([2, 3], 1, { number: 2, epoch: 2 })],
+/** The sync rule that node 2 is granted in a cluster of two. `node1` is absent if the leader has not heard of it. */
+function ruleOfTwo(
+  { mode, node1, phaseMs = 10_000 }: { mode: "quorum" | "strict"; node1?: Observation; phaseMs?: number },
+): Pick<GrantCommand, "required" | "standbys"> {
+  const state = sealingState({ mode, members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
+  const { required, standbys } = grantFor({ ...membersSealedAt({ 2: 100 }), ...node1 && { 1: node1 } }, state, {
+    phaseMs,
   });
-  const sealed = { pledge: 3, sealed: 3 };
-  const withPosition = alive(sealedReport(3, 50, { ...sealed, position: { epoch: 2, lsn: 50 } }));
-  const withoutPosition = (followed: number): Observation =>
-    alive(sealedReport(2, 0, { ...sealed, position: null, followed }));
+  return { required, standbys };
+}
 
-  assertEquals(outcome({ 2: withoutPosition(1), 3: withPosition }, state), ["grant", 3]);
-  assertEquals(outcome({ 2: withoutPosition(2), 3: withPosition }, state), ["uncovered", null]);
-  assertEquals(outcome({ 2: withoutPosition(1) }, state), ["uncovered", null]);
+const COMMITS_ALONE = { required: 0, standbys: [] };
+const WAITS_FOR_NODE_1 = { required: 1, standbys: [copy(1)] };
+
+Deno.test("the survivor of two nodes commits alone in mode quorum (R6)", () => {
+  assertEquals(ruleOfTwo({ mode: "quorum", node1: DOWN }), COMMITS_ALONE);
 });
+
+Deno.test("the survivor of two nodes waits for the other in mode strict (R6, R20)", () => {
+  assertEquals(ruleOfTwo({ mode: "strict", node1: DOWN }), WAITS_FOR_NODE_1);
+});
+
+Deno.test("the winner of two nodes waits for the other if that one's agent is alive (R6)", () => {
+  assertEquals(ruleOfTwo({ mode: "quorum", node1: alive(null) }), WAITS_FOR_NODE_1);
+});
+
+Deno.test("the winner of two nodes commits alone once the other has been unheard of for the 5 s timeout (R6)", () => {
+  assertEquals(ruleOfTwo({ mode: "quorum", phaseMs: 4999 }), WAITS_FOR_NODE_1);
+  assertEquals(ruleOfTwo({ mode: "quorum", phaseMs: 5000 }), COMMITS_ALONE);
+});
+
+/** A failover in which an operator has accepted the loss of commits. A null target allows any winner. */
+function forced({ target }: { target: number | null }, state = sealingState()): ClusterState {
+  return applyAccepted(state, { type: "force", epoch: 2, target, atMs: 0 });
+}
 
 Deno.test("a forced grant lists the sync rules that it abandons (R31)", () => {
-  const state = applyAccepted(sealingState(), { type: "force", epoch: 2, target: 2, atMs: 0 });
-  const { command } = decide(state, policyInput(membersSealedAt({ 2: 100 })));
+  const state = forced({ target: 2 });
 
-  assert(command?.type === "grant");
-  assertEquals(command.coverage, "forced");
-  assertEquals(command.gaveUp, state.rules);
+  const { coverage, gaveUp } = grantFor(membersSealedAt({ 2: 100 }), state);
 
-  const covered = decide(state, policyInput(membersSealedAt({ 2: 100, 3: 90 })));
-  assert(covered.command?.type === "grant");
-  assertEquals(covered.command.coverage, "covered");
+  assertEquals(coverage, "forced");
+  assertEquals(gaveUp, state.rules);
 });
 
-Deno.test("a forced attempt takes an unregistered clone if it has the most WAL (R3, R31)", () => {
-  const clone = alive(sealedReport(2, 100, { incarnation: 21 }));
-  const seen = { 2: clone, 3: unheard("gone", 5) };
-
-  assertEquals(outcome(seen), ["uncovered", null]);
-
-  const force = { type: "force", epoch: 2, target: null, atMs: 0 } as const;
-  const forced = applyAccepted(sealingState(), force);
-  const { command } = decide(forced, policyInput(seen));
-
-  assert(command?.type === "grant");
-  assertEquals(command.winner, copy(2, 21));
-
-  // If no rule has to be abandoned, the unregistered clone only serves as a source of WAL.
-  const withNode3 = { ...membersSealedAt({ 3: 50 }), 2: clone };
-  const known = sealingState({ rules: [rule([copy(3)], 1)] });
-
-  assertEquals(outcome(withNode3, applyAccepted(known, force)), ["catch_up", 3]);
+Deno.test("a forced grant counts as covered if enough nodes have sealed after all (R31)", () => {
+  assertEquals(grantFor(membersSealedAt({ 2: 100, 3: 90 }), forced({ target: 2 })).coverage, "covered");
 });
 
-Deno.test("a forced attempt gives the live members time to seal (R31)", () => {
-  const forced = sealingState({
-    phase: { kind: "sealing", epoch: 2, attempt: { kind: "forced", target: null }, catchUp: null },
-  });
-  const sealing = { ...membersSealedAt({ 2: 50 }), 3: alive(report(3)) };
+Deno.test("only a forced failover chooses an unregistered clone (R3, R31)", () => {
+  const nodes = { 2: UNREGISTERED_CLONE, 3: DOWN };
 
-  assertEquals(outcome(sealing, forced, 1999), ["awaits_seals", null]);
-  assertEquals(outcome(sealing, forced, 2000), ["grant", 2]);
-
-  const down = { ...membersSealedAt({ 2: 50 }), 3: unheard("gone", 5) };
-  assertEquals(outcome(down, forced, 0), ["grant", 2]);
+  assertEquals(decision(nodes), "wait: uncovered");
+  assertEquals(grantFor(nodes, forced({ target: null })).winner, { id: 2, incarnation: 21 });
 });
 
-Deno.test("a switchover waits for its target, and falls back to another standby or the old primary (R32)", () => {
-  const state = (target: number | null): ClusterState =>
-    sealingState({ phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null } });
-  const others = membersSealedAt({ 2: 100, 3: 100 });
-  const stopping = { ...others, 1: alive(primaryReport()) };
+Deno.test("a forced failover uses an unregistered clone only as a source if the sync rule is covered (R3, R31)", () => {
+  const state = forced({ target: null }, sealingState({ rules: [rule([3], 1)] }));
 
-  assertEquals(outcome(stopping, state(3), 0), ["grant", 3]);
-
-  const streaming = { ...membersSealedAt({ 1: 100, 2: 100 }), 3: alive(report(3)) };
-  assertEquals(outcome(streaming, state(3), 1999)[1], null);
-
-  const all = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
-  assertEquals(outcome(all, state(3), 0), ["grant", 3]);
-  assertEquals(outcome(all, state(null), 0), ["grant", 2]);
-
-  // A target that lacks WAL catches up first. If that takes too long, another node wins.
-  const lacking = membersSealedAt({ 1: 100, 2: 100, 3: 9 });
-  assertEquals(outcome(lacking, state(3), 0), ["catch_up", 3]);
-  assertEquals(outcome(lacking, state(3), 8000), ["grant", 2]);
-  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 9, 3: 9 }), state(3), 8000), ["grant", 1]);
-
-  const dead = { ...membersSealedAt({ 1: 100, 2: 100 }), 3: unheard("gone", 5) };
-  assertEquals(outcome(dead, state(3), 0), ["grant", 2]);
+  assertEquals(decision({ ...membersSealedAt({ 3: 50 }), 2: UNREGISTERED_CLONE }, state), "catch_up to 3");
 });
 
-Deno.test("a switchover on a starved machine waits for its standbys, although the old primary has sealed first (R32)", () => {
-  const slow = {
-    1: alive(sealedReport(1, 100, { role: "none", isShutDown: true })),
-    2: alive(report(2)),
-    3: unheard("silent", 1500, report(3)),
-  };
+Deno.test("a forced failover gives a live node 2 s to seal (R31)", () => {
+  const state = requested({ kind: "forced", target: null });
+  const nodes = { ...membersSealedAt({ 2: 50 }), 3: alive(report(3)) };
 
-  for (const target of [3, null]) {
-    const state = sealingState({
-      phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null },
-    });
+  assertEquals(decision(nodes, state, { phaseMs: 1999 }), "wait: awaits_seals");
+  assertEquals(decision(nodes, state, { phaseMs: 2000 }), "grant to 2");
+});
 
-    assertEquals(outcome(slow, state, 7999), ["awaits_target", null]);
-    assertEquals(outcome(slow, state, 8000), ["grant", 1]);
+Deno.test("a forced failover does not wait for a node that is down (R31)", () => {
+  const state = requested({ kind: "forced", target: null });
 
-    const down = { ...slow, 2: unheard("gone", 5, report(2)), 3: unheard("silent", 2000, report(3)) };
-    assertEquals(outcome(down, state, 2000), ["grant", 1]);
+  assertEquals(decision({ ...membersSealedAt({ 2: 50 }), 3: DOWN }, state, { phaseMs: 0 }), "grant to 2");
+});
+
+Deno.test("the recovery of a site grants nothing before its target has sealed (R48)", () => {
+  const state = requested({ kind: "forced", target: 3, awaitsTarget: true });
+
+  assertEquals(decision(membersSealedAt({ 2: 90 }), state), "wait: best_copy");
+  assertEquals(decision(membersSealedAt({ 2: 90, 3: 100 }), state), "grant to 3");
+});
+
+const SWITCHOVER_TO_3 = requested({ kind: "planned", target: 3 });
+const SWITCHOVER_TO_ANY = requested({ kind: "planned", target: null });
+const AT_ONCE = { phaseMs: 0 };
+
+/** How long a switchover waits for a successor before it settles for another node. */
+const SUCCESSOR_WAIT_MS = 8000;
+
+Deno.test("a switchover prefers its target among nodes with equal WAL (R32)", () => {
+  assertEquals(decision(membersSealedAt({ 1: 100, 2: 100, 3: 100 }), SWITCHOVER_TO_3, AT_ONCE), "grant to 3");
+});
+
+Deno.test("a switchover without a target prefers a standby to the old primary (R32)", () => {
+  assertEquals(decision(membersSealedAt({ 1: 100, 2: 100, 3: 100 }), SWITCHOVER_TO_ANY, AT_ONCE), "grant to 2");
+});
+
+Deno.test("a switchover does not wait for the old primary once both standbys have sealed (R32)", () => {
+  const nodes = { ...membersSealedAt({ 2: 100, 3: 100 }), 1: alive(primaryReport()) };
+
+  assertEquals(decision(nodes, SWITCHOVER_TO_3, AT_ONCE), "grant to 3");
+});
+
+/** The old primary after a clean shutdown, which proves that it has lost no WAL. */
+const CLEANLY_STOPPED = alive(sealedReport(1, 100, { role: "none", isShutDown: true }));
+
+Deno.test("a switchover waits for its target to seal (R32)", () => {
+  const nodes = { 1: CLEANLY_STOPPED, ...membersSealedAt({ 2: 100 }), 3: alive(report(3)) };
+
+  assertEquals(decision(nodes, SWITCHOVER_TO_3, { phaseMs: 1999 }), "wait: awaits_seals");
+});
+
+Deno.test("a switchover waits for every live standby if the old primary did not shut down cleanly (R32, R38)", () => {
+  const nodes = { ...membersSealedAt({ 1: 100, 2: 100 }), 3: alive(report(3)) };
+
+  assertEquals(decision(nodes, SWITCHOVER_TO_3, { phaseMs: 1999 }), "wait: evidence");
+});
+
+Deno.test("a switchover chooses another standby if its target is down (R32)", () => {
+  assertEquals(decision({ ...membersSealedAt({ 1: 100, 2: 100 }), 3: DOWN }, SWITCHOVER_TO_3, AT_ONCE), "grant to 2");
+});
+
+Deno.test("a switchover gives its target a limited time to catch up (R32)", () => {
+  const nodes = membersSealedAt({ 1: 100, 2: 100, 3: 9 });
+
+  assertEquals(decision(nodes, SWITCHOVER_TO_3, AT_ONCE), "catch_up to 3");
+  assertEquals(decision(nodes, SWITCHOVER_TO_3, { phaseMs: SUCCESSOR_WAIT_MS }), "grant to 2");
+});
+
+Deno.test("a switchover returns to the old primary if no standby has caught up in time (R32)", () => {
+  const nodes = membersSealedAt({ 1: 100, 2: 9, 3: 9 });
+
+  assertEquals(decision(nodes, SWITCHOVER_TO_3, { phaseMs: SUCCESSOR_WAIT_MS }), "grant to 1");
+});
+
+Deno.test("a switchover waits a limited time for slow standbys, although the old primary has sealed (R32)", () => {
+  const nodes = { 1: CLEANLY_STOPPED, 2: alive(report(2)), 3: unheard("silent", 1500, report(3)) };
+
+  for (const state of [SWITCHOVER_TO_3, SWITCHOVER_TO_ANY]) {
+    assertEquals(decision(nodes, state, { phaseMs: SUCCESSOR_WAIT_MS - 1 }), "wait: awaits_target");
+    assertEquals(decision(nodes, state, { phaseMs: SUCCESSOR_WAIT_MS }), "grant to 1");
   }
 });
 
-Deno.test("pausing failover blocks an automatic attempt, but not a planned one (R33)", () => {
-  const seen = membersSealedAt({ 2: 100, 3: 100 });
-  assertEquals(outcome(seen, sealingState({ paused: true })), ["paused", null]);
+Deno.test("a switchover stops waiting for standbys that have exited or been silent for 2 s (R32)", () => {
+  const nodes = { 1: CLEANLY_STOPPED, 2: unheard("gone", 5, report(2)), 3: unheard("silent", 2000, report(3)) };
 
-  const planned = sealingState({
-    paused: true,
-    phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target: 3 }, catchUp: null },
-  });
-
-  assertEquals(outcome(seen, planned), ["grant", 3]);
+  for (const state of [SWITCHOVER_TO_3, SWITCHOVER_TO_ANY]) {
+    assertEquals(decision(nodes, state, { phaseMs: 2000 }), "grant to 1");
+  }
 });
 
-Deno.test("a member that is leaving or has an unregistered data directory does not win (R3, R18)", () => {
-  const leaving = sealingState({ members: membersById(member(1), member(2, { leaving: true }), member(3)) });
-  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), leaving), ["grant", 3]);
-
-  const fresh = { ...membersSealedAt({ 1: 100, 3: 90 }), 2: alive(sealedReport(2, 100, { incarnation: 21 })) };
-  const members = membersById(member(1, { tags: { nofailover: true } }), member(2), member(3));
-
-  assertEquals(outcome(fresh, sealingState({ members })), ["catch_up", 3]);
+Deno.test("an automatic failover grants nothing while failover is paused (R33)", () => {
+  assertEquals(decision(membersSealedAt({ 2: 100, 3: 100 }), sealingState({ paused: true })), "wait: paused");
 });
 
-Deno.test("the recovery of a site grants nothing before its best data directory has sealed (R48)", () => {
-  const attempt = { kind: "forced", target: 3, awaitsTarget: true } as const;
-  const state = sealingState({ phase: { kind: "sealing", epoch: 2, attempt, catchUp: null } });
-
-  assertEquals(outcome(membersSealedAt({ 2: 90 }), state), ["best_copy", null]);
-  assertEquals(outcome(membersSealedAt({ 2: 90, 3: 100 }), state), ["grant", 3]);
+Deno.test("a switchover completes while failover is paused (R33)", () => {
+  assertEquals(decision(membersSealedAt({ 2: 100, 3: 100 }), { ...SWITCHOVER_TO_3, paused: true }), "grant to 3");
 });
 
-Deno.test("a restart does not wait for an old primary that has lost WAL (R38)", () => {
-  const state = sealingState({
-    phase: { kind: "sealing", epoch: 2, attempt: { kind: "restart", target: 1 }, catchUp: null },
-  });
+Deno.test("a restart of the primary becomes a failover if a standby shows that it has lost WAL (R38)", () => {
+  const state = requested({ kind: "restart", target: 1 });
 
-  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 100, 3: 200 }), state, 100), ["grant", 3]);
+  assertEquals(decision(membersSealedAt({ 1: 100, 2: 100, 3: 200 }), state, { phaseMs: 100 }), "grant to 3");
 });

@@ -1,6 +1,5 @@
-// Tests how logical failover slots affect switchovers and the choice of a new primary.
-//
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Tests how logical failover slots affect the choice of a new primary. Node 1 is the primary, with standbys 2 and 3. It
+// has the slot "s", which its consumer would lose on a standby that has not synchronized it.
 
 import { assertEquals } from "@std/assert";
 import { openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
@@ -9,45 +8,65 @@ import { SWITCHOVER } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Decision, Observation } from "./decision.ts";
 
-/** Decides on a switchover whose checkpoint is done. The primary has the slot `s`, and so have the `holders`. */
-function decideSwitchover(target: number | null, holders: readonly number[], phaseMs: number): Decision {
-  const state = openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target } } });
-  const slots = { logicalSlots: ["s"] };
-  const ready = (id: number): Observation =>
-    alive(report(id, holders.includes(id) ? { readyForSwitchover: 1, ...slots } : { readyForSwitchover: 1 }));
-  const seen = { 1: alive(primaryReport({ switchover: 1 }, slots)), 2: ready(2), 3: ready(3) };
-  return decide(state, policyInput(seen, { phaseMs }));
+const HAS_SLOT = { logicalSlots: ["s"] };
+
+interface Switchover {
+  /** The requested node, or null for any. */
+  readonly target: number | null;
+  readonly standbysWithSlot: readonly number[];
+  readonly waitedMs?: number;
 }
 
-Deno.test("a switchover waits a bounded time for its target to have the slots (R35)", () => {
-  const cases: [target: number | null, holders: number[], phaseMs: number, command: string | undefined][] = [
-    [2, [2], 0, "attempt"],
-    [2, [3], 0, undefined],
-    [2, [3], SWITCHOVER.slotsMs, "attempt"],
-    [null, [3], 0, "attempt"],
-    [null, [], 0, undefined],
-  ];
+/** The leader's decision on a switchover for which everything but the slots is ready. */
+function decideSwitchover({ target, standbysWithSlot, waitedMs = 0 }: Switchover): Decision {
+  const state = openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target } } });
+  const standby = (id: number): Observation =>
+    alive(report(id, { readyForSwitchover: 1, ...standbysWithSlot.includes(id) && HAS_SLOT }));
+  const nodes = { 1: alive(primaryReport({ switchover: 1 }, HAS_SLOT)), 2: standby(2), 3: standby(3) };
+  return decide(state, policyInput(nodes, { phaseMs: waitedMs }));
+}
 
-  for (const [target, holders, phaseMs, type] of cases) {
-    assertEquals(decideSwitchover(target, holders, phaseMs).command?.type, type);
-  }
+/** The winner of a failover in which the standbys' WAL ends at these LSNs, and only node 3 has the slot. */
+function failoverWinner({ node2Lsn, node3Lsn }: { node2Lsn: number; node3Lsn: number }): number | null {
+  const nodes = { 2: alive(sealedReport(2, node2Lsn)), 3: alive(sealedReport(3, node3Lsn, HAS_SLOT)) };
+  const { command } = decide(sealingState(), policyInput(nodes));
+  return command?.type === "grant" ? command.winner.id : null;
+}
+
+Deno.test("a switchover begins at once if its target has the slots (R35)", () => {
+  const { command } = decideSwitchover({ target: 2, standbysWithSlot: [2] });
+
+  assertEquals(command?.type, "attempt");
 });
 
-Deno.test("decide() names the slots that a standby would lose", () => {
-  const { findings } = decideSwitchover(2, [3], 0);
-  assertEquals(findings.filter(({ kind }) => kind === "lacks_slots"), [{
-    kind: "lacks_slots",
-    member: 2,
-    slots: ["s"],
-  }]);
+Deno.test("a switchover waits while its target lacks a slot (R35)", () => {
+  const { command } = decideSwitchover({ target: 2, standbysWithSlot: [3] });
+
+  assertEquals(command, null);
 });
 
-Deno.test("slots decide a failover only among equal positions", () => {
-  // Only node 3, at LSN 100, has the slot.
-  for (const [lsn, winner] of [[100, 3], [101, 2]] as const) {
-    const seen = { 2: alive(sealedReport(2, lsn)), 3: alive(sealedReport(3, 100, { logicalSlots: ["s"] })) };
-    const { command } = decide(sealingState(), policyInput(seen));
+Deno.test("a switchover stops waiting for slots after a time limit (R35)", () => {
+  const { command } = decideSwitchover({ target: 2, standbysWithSlot: [3], waitedMs: SWITCHOVER.slotsMs });
 
-    assertEquals(command?.type === "grant" && command.winner.id, winner);
-  }
+  assertEquals(command?.type, "attempt");
+});
+
+Deno.test("a switchover without a target begins once any standby has the slots (R35)", () => {
+  assertEquals(decideSwitchover({ target: null, standbysWithSlot: [] }).command, null);
+  assertEquals(decideSwitchover({ target: null, standbysWithSlot: [3] }).command?.type, "attempt");
+});
+
+Deno.test("decide() names the slots that a standby lacks", () => {
+  const { findings } = decideSwitchover({ target: 2, standbysWithSlot: [3] });
+
+  const aboutSlots = findings.filter(({ kind }) => kind === "lacks_slots");
+  assertEquals(aboutSlots, [{ kind: "lacks_slots", member: 2, slots: ["s"] }]);
+});
+
+Deno.test("a failover prefers the standby with the slots among those with equal WAL", () => {
+  assertEquals(failoverWinner({ node2Lsn: 100, node3Lsn: 100 }), 3);
+});
+
+Deno.test("a failover prefers more WAL to the slots", () => {
+  assertEquals(failoverWinner({ node2Lsn: 101, node3Lsn: 100 }), 2);
 });

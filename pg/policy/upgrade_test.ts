@@ -1,10 +1,12 @@
-// Tests the decisions of the leader and the agents during an upgrade from PostgreSQL 15 (system ID 7000) to 18 (8000).
-// Node 1 is the primary, and node 3 keeps the old version for a rollback. `linkedState(...ids)` is the stage in which
-// these nodes have built their new data directories.
+// Tests the decisions of the Raft leader and the nodes' agents during an upgrade from PostgreSQL 15 to 18.
 //
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Node 1 is the primary, with standbys 2 and 3, of which one must confirm each commit. The stages are:
+// - preparing, and then holding client sessions, while the old version still runs;
+// - paused: the servers stop, and each node links, which builds its new data directory from hard links.
+//   `linkedState(...ids)` is the pause after the primary has stopped and these nodes have linked;
+// - committed: the nodes swap in their new directories. Node 3 keeps the old version for a rollback, until released.
 
-import { assertEquals, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { applyAccepted } from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
   committedUpgradeState,
@@ -33,98 +35,174 @@ import { planUpgrade, planUpgradeWork } from "./local/plan_upgrade.ts";
 import type { UpgradeView } from "./local/view.ts";
 import { decideUpgrade } from "./upgrade.ts";
 
-const NOT_STAGED: UpgradeView = { major: 15, isStaged: false, linked: null, hasFormer: false };
-const LINKED: UpgradeView = { ...NOT_STAGED, isStaged: true, linked: "8000" };
+const NEW_SYSTEM_ID = "8000";
+const MAX_PAUSE_MS = 60_000;
 
-Deno.test("the leader commits an upgrade with enough standbys, and otherwise waits or aborts it (R44)", () => {
-  const table: [string, ClusterState, downIds: number[], afterMs: number, string | undefined][] = [
-    ["all prepare", preparingState(), [], 0, undefined],
-    ["one is gone before the pause", holdingState(), [3], 0, "fail"],
-    ["pg_upgrade runs", linkedState(), [], 30_000, undefined],
-    ["the pause is too long", linkedState(), [], 60_000, "fail"],
-    ["the primary is gone", linkedState(1, 2, 3), [1], 0, "fail"],
-    ["no standby is left", linkedState(1), [2, 3], 0, "fail"],
-    ["the last standby may follow", linkedState(1, 2), [], 0, undefined],
-    ["it is late", linkedState(1, 2), [], 15_000, "commit"],
-    ["it is gone", linkedState(1, 2), [3], 0, "commit"],
-    ["the linked standby is gone", linkedState(1, 2), [2], 15_000, undefined],
-    ["all have linked", linkedState(1, 2, 3), [], 0, "commit"],
-    ["the new primary starts", committedUpgradeState(), [], 0, undefined],
-    ["its only standby is gone", committedUpgradeState(), [2], 0, "release"],
-    ["it does not open", committedUpgradeState(), [], 15_000, "release"],
-  ];
+/** How long the leader waits for the last standby to link, and later for the new primary to accept clients. */
+const PATIENCE_MS = 15_000;
 
-  for (const [name, state, downIds, afterMs, step] of table) {
-    const seen = [1, 2, 3].map((id) => [id, downIds.includes(id) ? unheard("gone", 10) : alive(report(id))]);
-    const input = policyInput(Object.fromEntries(seen), { phaseMs: afterMs, wallMs: 50_000 + afterMs });
+const DOWN = unheard("gone", 10);
+const ROLLED_BACK = applyAccepted(committedUpgradeState(), upgradeStep({ step: "rollback" }));
 
-    assertEquals(decideUpgrade(state, input)?.step, step, name);
-  }
+/** The leader's next step, or "wait", when the current stage has lasted `afterMs`. */
+function leaderStep(
+  state: ClusterState,
+  { down = [], afterMs = 0 }: { down?: number[]; afterMs?: number } = {},
+): string {
+  const stageStartMs = 50_000;
+  const nodes = [1, 2, 3].map((id) => [id, down.includes(id) ? DOWN : alive(report(id))]);
+  const input = policyInput(Object.fromEntries(nodes), { phaseMs: afterMs, wallMs: stageStartMs + afterMs });
+  return decideUpgrade(state, input)?.step ?? "wait";
+}
+
+Deno.test("the leader waits while the nodes prepare (R44)", () => {
+  assertEquals(leaderStep(preparingState()), "wait");
 });
 
-Deno.test("an agent chooses its upgrade step from the stage and the state of its files (R44)", () => {
-  const stopped = { server: STOPPED };
-  const linked = { server: STOPPED, upgrade: LINKED };
-  const upgraded = {
-    server: STOPPED,
-    upgrade: { ...NOT_STAGED, major: 18 },
-    data: { kind: "present", systemId: "8000", timeline: 1, shutdownLsn: 200 },
-  } as const;
-  const after = (state: ClusterState, step: "commit" | "rollback"): ClusterState =>
-    applyAccepted(state, upgradeStep({ step }));
-  const table: [ClusterState, id: number, ViewPatch, string | undefined][] = [
-    [preparingState(), 1, { server: primaryServer() }, undefined],
-    [pausedState(), 1, { server: primaryServer() }, "stop"],
-    [pausedState(), 1, stopped, "upgrade_work"],
-    [linkedState(), 2, {}, "idle"],
-    [linkedState(), 2, { server: standby({ replayLsn: 160 }) }, "stop"],
-    [linkedState(), 2, stopped, "idle"],
-    [linkedState(1), 2, stopped, "upgrade_work"],
-    [linkedState(1), 2, linked, "propose"],
-    [linkedState(1, 2), 2, linked, "idle"],
-    [committedUpgradeState(), 2, linked, "swap"],
-    [committedUpgradeState(), 2, { upgrade: LINKED }, "stop"],
-    [committedUpgradeState(), 2, upgraded, undefined],
-    [committedUpgradeState(), 3, linked, "idle"],
-    [after(linkedState(1, 2), "commit"), 3, linked, "use_programs"],
-    [after(committedUpgradeState(), "rollback"), 1, upgraded, "move_aside"],
-    [after(committedUpgradeState(), "rollback"), 3, linked, undefined],
-  ];
-  const steps = table.map(([state, id, patch]) =>
-    planUpgrade(state, testView(id, { upgrade: NOT_STAGED, ...patch }))?.kind
-  );
-
-  assertEquals(steps, table.map(([, , , expected]) => expected));
+Deno.test("the leader aborts if any node goes down before the pause (R44)", () => {
+  assertEquals(leaderStep(holdingState(), { down: [3] }), "fail");
 });
 
-Deno.test("a new directory is removed only when it can't be needed (R44)", () => {
-  const failed = applyAccepted(linkedState(1, 2), upgradeStep({ step: "fail", why: { kind: "cancelled" } }));
-  const table: [ClusterState, id: number, "discard" | null][] = [
-    [linkedState(1, 2), 2, null],
-    [committedUpgradeState(), 2, null],
-    [committedUpgradeState(), 3, null],
-    [failed, 2, "discard"],
-  ];
-  const plannedWork = table.map(([state, id]) =>
-    planUpgradeWork(state, testView(id, { server: STOPPED, upgrade: LINKED }))
-  );
-
-  assertEquals(plannedWork, table.map(([, , work]) => work && { kind: "upgrade_work", work }));
+Deno.test("the leader waits for pg_upgrade until the pause is too long (R44)", () => {
+  assertEquals(leaderStep(linkedState(), { afterMs: MAX_PAUSE_MS / 2 }), "wait");
+  assertEquals(leaderStep(linkedState(), { afterMs: MAX_PAUSE_MS }), "fail");
 });
 
-Deno.test("only the node with the old version can win after a rollback, and the possible loss is recorded (R44)", () => {
-  const state = applyAccepted(committedUpgradeState(), upgradeStep({ step: "rollback" }));
-  const sealedAt = (id: number, lsn: number): Observation => alive(sealedReport(id, lsn, { pledge: 4, sealed: 4 }));
-  const grantWith = (kept: Observation, lsn: number): unknown => {
-    const { command } = decide(state, policyInput({ 2: sealedAt(2, lsn), 3: kept }));
-    return command?.type === "grant" ? [command.winner.id, command.possibleLoss] : null;
-  };
-
-  assertEquals(grantWith(unheard("gone", 10), 50), null);
-  assertEquals(grantWith(sealedAt(3, 160), 300), [3, { kind: "rollback" }]);
+Deno.test("the leader aborts if the primary goes down during the pause (R44)", () => {
+  assertEquals(leaderStep(linkedState(1, 2, 3), { down: [1] }), "fail");
 });
 
-Deno.test("the node that a rollback would make the primary cannot become a read replica (R52)", () => {
+Deno.test("the leader aborts if no standby is left (R44)", () => {
+  assertEquals(leaderStep(linkedState(1), { down: [2, 3] }), "fail");
+});
+
+Deno.test("the leader commits once all nodes have linked (R44)", () => {
+  assertEquals(leaderStep(linkedState(1, 2, 3)), "commit");
+});
+
+Deno.test("the leader waits a limited time for the last standby to link (R44)", () => {
+  assertEquals(leaderStep(linkedState(1, 2)), "wait");
+  assertEquals(leaderStep(linkedState(1, 2), { afterMs: PATIENCE_MS }), "commit");
+});
+
+Deno.test("the leader does not wait for a last standby that is down (R44)", () => {
+  assertEquals(leaderStep(linkedState(1, 2), { down: [3] }), "commit");
+});
+
+Deno.test("the leader does not commit while the only linked standby is down (R44)", () => {
+  assertEquals(leaderStep(linkedState(1, 2), { down: [2], afterMs: PATIENCE_MS }), "wait");
+});
+
+Deno.test("the leader releases the rollback node if the new primary is late to accept clients (R44)", () => {
+  assertEquals(leaderStep(committedUpgradeState()), "wait");
+  assertEquals(leaderStep(committedUpgradeState(), { afterMs: PATIENCE_MS }), "release");
+});
+
+Deno.test("the leader releases the rollback node if the only other standby is down (R44)", () => {
+  assertEquals(leaderStep(committedUpgradeState(), { down: [2] }), "release");
+});
+
+// What an agent observes of its node as the upgrade proceeds.
+const OLD_FILES: UpgradeView = { major: 15, isStaged: false, linked: null, hasFormer: false };
+const LINKED_FILES: UpgradeView = { ...OLD_FILES, isStaged: true, linked: NEW_SYSTEM_ID };
+const LINKED = { server: STOPPED, upgrade: LINKED_FILES };
+const SWAPPED = {
+  server: STOPPED,
+  upgrade: { ...OLD_FILES, major: 18 },
+  data: { kind: "present", systemId: NEW_SYSTEM_ID, timeline: 1, shutdownLsn: 200 },
+} as const;
+
+/** An agent's next step for the upgrade, or null if the upgrade leaves it to its usual work. */
+function agentStep(state: ClusterState, { node, ...patch }: ViewPatch & { node: number }): string | null {
+  return planUpgrade(state, testView(node, { upgrade: OLD_FILES, ...patch }))?.kind ?? null;
+}
+
+Deno.test("the primary keeps running until the pause (R44)", () => {
+  assertEquals(agentStep(preparingState(), { node: 1, server: primaryServer() }), null);
+  assertEquals(agentStep(pausedState(), { node: 1, server: primaryServer() }), "stop");
+});
+
+Deno.test("the primary runs pg_upgrade once it has stopped (R44)", () => {
+  assertEquals(agentStep(pausedState(), { node: 1, server: STOPPED }), "upgrade_work");
+});
+
+Deno.test("a standby stops only after it has replayed past the primary's shutdown checkpoint at LSN 100 (R44)", () => {
+  assertEquals(agentStep(linkedState(), { node: 2, server: standby({ replayLsn: 100 }) }), "idle");
+  assertEquals(agentStep(linkedState(), { node: 2, server: standby({ replayLsn: 160 }) }), "stop");
+});
+
+Deno.test("a stopped standby links only after the primary has (R44)", () => {
+  assertEquals(agentStep(linkedState(), { node: 2, server: STOPPED }), "idle");
+  assertEquals(agentStep(linkedState(1), { node: 2, server: STOPPED }), "upgrade_work");
+});
+
+Deno.test("a standby reports once that it has linked (R44)", () => {
+  assertEquals(agentStep(linkedState(1), { node: 2, ...LINKED }), "propose");
+  assertEquals(agentStep(linkedState(1, 2), { node: 2, ...LINKED }), "idle");
+});
+
+Deno.test("a node swaps in its new directory after the commit, once its server has stopped (R44)", () => {
+  assertEquals(agentStep(committedUpgradeState(), { node: 2, ...LINKED, server: standby() }), "stop");
+  assertEquals(agentStep(committedUpgradeState(), { node: 2, ...LINKED }), "swap");
+});
+
+Deno.test("a node returns to its usual work after the swap (R44)", () => {
+  assertEquals(agentStep(committedUpgradeState(), { node: 2, ...SWAPPED }), null);
+});
+
+Deno.test("the rollback node stays stopped on the old version after the commit (R44)", () => {
+  assertEquals(agentStep(committedUpgradeState(), { node: 3, ...LINKED }), "idle");
+});
+
+Deno.test("a node that missed the commit switches to the new binaries, in order to clone (R44)", () => {
+  const state = applyAccepted(linkedState(1, 2), upgradeStep({ step: "commit" }));
+
+  assertEquals(agentStep(state, { node: 3, ...LINKED }), "use_programs");
+});
+
+Deno.test("an upgraded node moves its data aside after a rollback (R44)", () => {
+  assertEquals(agentStep(ROLLED_BACK, { node: 1, ...SWAPPED }), "move_aside");
+});
+
+Deno.test("the rollback node returns to its usual work after a rollback (R44)", () => {
+  assertEquals(agentStep(ROLLED_BACK, { node: 3, ...LINKED }), null);
+});
+
+Deno.test("a new directory is kept while it may be needed (R44)", () => {
+  assertEquals(planUpgradeWork(linkedState(1, 2), testView(2, LINKED)), null);
+  assertEquals(planUpgradeWork(committedUpgradeState(), testView(2, LINKED)), null);
+  assertEquals(planUpgradeWork(committedUpgradeState(), testView(3, LINKED)), null);
+});
+
+Deno.test("a new directory is removed after the upgrade is aborted (R44)", () => {
+  const aborted = applyAccepted(linkedState(1, 2), upgradeStep({ step: "fail", why: { kind: "cancelled" } }));
+
+  assertEquals(planUpgradeWork(aborted, testView(2, LINKED)), { kind: "upgrade_work", work: "discard" });
+});
+
+/** A node that reports its final LSN for the change of primary that the rollback starts, which is the fourth epoch. */
+function readyForRollback(id: number, { lsn }: { lsn: number }): Observation {
+  return alive(sealedReport(id, lsn, { pledge: 4, sealed: 4 }));
+}
+
+Deno.test("no upgraded node becomes the primary after a rollback (R44)", () => {
+  const { command } = decide(ROLLED_BACK, policyInput({ 2: readyForRollback(2, { lsn: 50 }), 3: DOWN }));
+
+  assertEquals(command, null);
+});
+
+Deno.test("the rollback node becomes the primary despite less WAL, with the possible loss recorded (R44)", () => {
+  const nodes = { 2: readyForRollback(2, { lsn: 300 }), 3: readyForRollback(3, { lsn: 160 }) };
+
+  const { command } = decide(ROLLED_BACK, policyInput(nodes));
+
+  assert(command?.type === "grant");
+  assertEquals(command.winner.id, 3);
+  assertEquals(command.possibleLoss, { kind: "rollback" });
+});
+
+Deno.test("the rollback node cannot become a read replica (R52)", () => {
   const demotion = { type: "demote", id: 3, remaining: [1, 2] } as const;
+
   assertThrows(() => applyAccepted(committedUpgradeState(), demotion), Error, "rolling back");
 });
