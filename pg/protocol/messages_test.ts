@@ -2,11 +2,22 @@ import { assertEquals } from "@std/assert";
 import { encodeSslRequest, errorResponse } from "./messages.ts";
 
 Deno.test("encodeSslRequest() writes the length and the request code", () => {
-  // Length 8, then the code 80877103.
-  assertEquals([...encodeSslRequest()], [0, 0, 0, 8, 4, 210, 22, 47]);
+  const length = [0, 0, 0, 8];
+  const sslRequestCode = [4, 210, 22, 47]; // 80877103
+
+  assertEquals([...encodeSslRequest()], [...length, ...sslRequestCode]);
 });
 
-Deno.test("errorResponse() writes the given fields, and no NUL inside of one", () => {
-  const message = errorResponse({ severity: "FATAL", sqlState: "57P03", message: "n\0o" });
-  assertEquals(message, "E\0\0\0\x1eSFATAL\0VFATAL\0C57P03\0Mno\0\0");
+Deno.test("errorResponse() writes the type, the length and the NUL-terminated fields", () => {
+  const message = errorResponse({ severity: "FATAL", sqlState: "57P03", message: "no" });
+
+  const lengthOf30 = "\0\0\0\x1e";
+  assertEquals(message, `E${lengthOf30}SFATAL\0VFATAL\0C57P03\0Mno\0\0`);
+});
+
+Deno.test("errorResponse() removes a NUL from a field, which it would end early", () => {
+  const withNul = errorResponse({ severity: "FATAL", sqlState: "57P03", message: "n\0o" });
+  const withoutNul = errorResponse({ severity: "FATAL", sqlState: "57P03", message: "no" });
+
+  assertEquals(withNul, withoutNul);
 });

@@ -1,3 +1,5 @@
+// Tests the server's side of SCRAM-SHA-256 (RFC 5802), with the RFC's names for the messages.
+
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { createHash, createHmac, pbkdf2Sync } from "node:crypto";
@@ -11,42 +13,66 @@ import {
   serverFirstOf,
 } from "./scram.ts";
 
+const PASSWORD = "correct horse";
 const CLIENT_FIRST_BARE = "n=,r=rOprNGfwEbeRWgbNEkqO";
+
+/** The GS2 header of a client without channel binding. In Base64 it is "biws". */
+const GS2_HEADER = "n,,";
+
+const KEYS = parseScramVerifier(createScramVerifier(PASSWORD));
+const SERVER_FIRST = serverFirstOf(CLIENT_FIRST_BARE, KEYS.salt);
 
 function hmac(key: Uint8Array, text: string): Uint8Array {
   return createHmac("sha256", key).update(text).digest();
 }
 
-/** Computes the client-final-message of RFC 5802 independently of the code under test. */
-function clientFinal(password: string, serverFirst: string, nonce?: string): string {
-  const [, r = "", s = "", i = ""] = /^r=(.*),s=(.*),i=(\d+)$/.exec(serverFirst) ?? [];
-  const salted = pbkdf2Sync(password, Buffer.from(s, "base64"), Number(i), 32, "sha256");
+/** Computes the client-final-message independently of the code under test. By default it repeats the server's nonce. */
+function clientFinal({ password, nonce }: { password: string; nonce?: string }): string {
+  const [, serverNonce = "", salt = "", iterations = ""] = /^r=(.*),s=(.*),i=(\d+)$/.exec(SERVER_FIRST) ?? [];
+  const salted = pbkdf2Sync(password, Buffer.from(salt, "base64"), Number(iterations), 32, "sha256");
   const clientKey = hmac(salted, "Client Key");
   const storedKey = createHash("sha256").update(clientKey).digest();
-  const withoutProof = `c=biws,r=${nonce ?? r}`;
-  const signature = hmac(storedKey, `${CLIENT_FIRST_BARE},${serverFirst},${withoutProof}`);
+  const withoutProof = `c=biws,r=${nonce ?? serverNonce}`;
+  const signature = hmac(storedKey, `${CLIENT_FIRST_BARE},${SERVER_FIRST},${withoutProof}`);
   const proof = clientKey.map((byte, at) => byte ^ (signature[at] ?? 0));
   return `${withoutProof},p=${Buffer.from(proof).toString("base64")}`;
 }
 
-const KEYS = parseScramVerifier(createScramVerifier("correct horse"));
-const SERVER_FIRST = serverFirstOf(CLIENT_FIRST_BARE, KEYS.salt);
+function proofIn(finalMessage: string): ReturnType<typeof scramProofOf> {
+  return scramProofOf(CLIENT_FIRST_BARE, SERVER_FIRST, finalMessage);
+}
 
-Deno.test("SCRAM admits a client that knows the password, and authenticates the server", () => {
-  const finalMessage = clientFinal("correct horse", SERVER_FIRST);
-  assertEquals(scramMismatch(SERVER_FIRST, finalMessage, "n,,"), null);
+Deno.test("scramMismatch() accepts a final message that repeats the server's nonce", () => {
+  const finalMessage = clientFinal({ password: PASSWORD });
 
-  const proof = scramProofOf(CLIENT_FIRST_BARE, SERVER_FIRST, finalMessage);
+  assertEquals(scramMismatch(SERVER_FIRST, finalMessage, GS2_HEADER), null);
+});
+
+Deno.test("scramMismatch() refuses a final message with another nonce", () => {
+  const finalMessage = clientFinal({ password: PASSWORD, nonce: "other" });
+
+  assertMatch(scramMismatch(SERVER_FIRST, finalMessage, GS2_HEADER) ?? "", /nonce/);
+});
+
+Deno.test("recoverClientKey() returns a key for the right password", () => {
+  const proof = proofIn(clientFinal({ password: PASSWORD }));
+
   assert(recoverClientKey(proof, KEYS));
+});
+
+Deno.test("recoverClientKey() returns null for a wrong password", () => {
+  const proof = proofIn(clientFinal({ password: "wrong" }));
+
+  assertEquals(recoverClientKey(proof, KEYS), null);
+});
+
+Deno.test("recoverClientKey() returns null for a final message without a proof", () => {
+  assertEquals(recoverClientKey(proofIn("c=biws,r=x"), KEYS), null);
+  assertEquals(recoverClientKey(proofIn(""), KEYS), null);
+});
+
+Deno.test("serverFinalOf() writes a signature of 32 bytes in Base64", () => {
+  const proof = proofIn(clientFinal({ password: PASSWORD }));
+
   assertMatch(serverFinalOf(proof, KEYS), /^v=[A-Za-z0-9+/]{43}=$/);
-});
-
-Deno.test("SCRAM refuses a wrong password and a missing proof", () => {
-  for (const finalMessage of [clientFinal("wrong", SERVER_FIRST), "c=biws,r=x", ""]) {
-    assertEquals(recoverClientKey(scramProofOf(CLIENT_FIRST_BARE, SERVER_FIRST, finalMessage), KEYS), null);
-  }
-});
-
-Deno.test("SCRAM refuses a final message with another nonce", () => {
-  assertMatch(scramMismatch(SERVER_FIRST, clientFinal("correct horse", SERVER_FIRST, "other"), "n,,") ?? "", /nonce/);
 });
