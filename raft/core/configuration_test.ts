@@ -1,13 +1,12 @@
-// A configuration is written as its member IDs: "1 2w 3l" has a voter, a witness and a learner. "3l>voter" is a learner
-// that awaits promotion.
+// A configuration is Raft's membership, written here as its member IDs: "1 2w 3l" has a voter, a witness (which votes
+// but holds no database) and a learner. "3l>voter" is a learner that awaits promotion.
 
-import { assertEquals, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
 import { testConfiguration } from "../../tests/kits/raft/core/fixtures.ts";
 import {
   changeConfiguration,
   compactConfigurations,
-  type ConfigurationAt,
   configurationAt,
   type ConfigurationChange,
   type ConfigurationHistory,
@@ -19,55 +18,72 @@ import {
   truncateConfigurations,
   votersOf,
 } from "./configuration.ts";
-import type { Configuration, Member } from "./types.ts";
 
-Deno.test("changeConfiguration() changes one member, or returns the reason for refusing", () => {
-  const add = { kind: "add", incarnation: 7, address: "a", promoteTo: null };
-  const table: [string, ConfigurationChange, string][] = [
-    ["1 3", { ...add, kind: "add", id: 2, promoteTo: null }, "[1 2l 3]"],
-    ["1 2", { ...add, kind: "add", id: 2, promoteTo: null }, "duplicate_member"],
-    ["1 2w 3l", { kind: "remove", id: 2 }, "[1 3l]"],
-    ["1 3l", { kind: "remove", id: 3 }, "[1]"],
-    ["1 3l", { kind: "remove", id: 1 }, "last_voter"],
-    ["1 3l", { kind: "remove", id: 9 }, "unknown_member"],
-    ["1 3l", { kind: "promote", id: 3, role: "voter" }, "[1 3]"],
-    ["1 3l", { kind: "promote", id: 3, role: "witness" }, "[1 3w]"],
-    ["1 3", { kind: "promote", id: 3, role: "witness" }, "not_a_learner"],
-    ["1 3", { kind: "promote", id: 4, role: "voter" }, "unknown_member"],
-    ["1 3", { kind: "move", id: 3, address: "b" }, "[1 3]"],
-  ];
-  for (const [before, change, expected] of table) {
-    const configuration = testConfiguration(before);
-    const copy = structuredClone(configuration);
-    const next = changeConfiguration(configuration, change);
-    const outcome = typeof next === "string" ? next : describeConfiguration(next);
+/** Applies a change, and returns the new configuration or the reason for the refusal. The input must stay intact. */
+function afterChange(members: string, change: ConfigurationChange): string {
+  const configuration = testConfiguration(members);
+  const next = changeConfiguration(configuration, change);
+  assertEquals(configuration, testConfiguration(members), "the input configuration was modified");
+  return typeof next === "string" ? next : describeConfiguration(next);
+}
 
-    assertEquals(outcome, expected, `${before}: ${JSON.stringify(change)}`);
-    assertEquals(configuration, copy, "the input configuration was changed");
-  }
+function add(id: number): ConfigurationChange {
+  return { kind: "add", id, incarnation: 7, address: "a", promoteTo: null };
+}
+
+/** The voters 1 to `count`. */
+function voters(count: number): string {
+  return Array.from({ length: count }, (_, index) => index + 1).join(" ");
+}
+
+Deno.test("changeConfiguration() adds a member as a learner, in the order of IDs", () => {
+  assertEquals(afterChange("1 3", add(2)), "[1 2l 3]");
+});
+
+Deno.test("changeConfiguration() refuses to add an ID twice", () => {
+  assertEquals(afterChange("1 2", add(2)), "duplicate_member");
 });
 
 Deno.test("changeConfiguration() accepts members up to MAX_MEMBERS", () => {
-  const ids = Array.from({ length: MAX_MEMBERS }, (_, index) => index + 1);
-  const fields = { incarnation: 7, address: "a", promoteTo: null };
-  const add = { kind: "add", id: 1000, ...fields } as const;
-
-  const full = changeConfiguration(testConfiguration(ids.join(" ")), add);
-  assertEquals(full, "too_many_members");
-
-  const belowLimit = changeConfiguration(testConfiguration(ids.slice(1).join(" ")), add);
-  assertEquals(typeof belowLimit, "object");
+  assertEquals(afterChange(voters(MAX_MEMBERS - 1), add(1000)), `[${voters(MAX_MEMBERS - 1)} 1000l]`);
+  assertEquals(afterChange(voters(MAX_MEMBERS), add(1000)), "too_many_members");
 });
 
-Deno.test("a promoted member no longer waits for its promotion", () => {
-  const change = { kind: "promote", id: 2, role: "voter" } as const;
-  const next = changeConfiguration(testConfiguration("1 2l>voter"), change);
-  const members = typeof next === "string" ? [] : next.members;
-
-  assertEquals(members.map((member) => member.promoteTo), [null, null]);
+Deno.test("changeConfiguration() removes a witness or a learner", () => {
+  assertEquals(afterChange("1 2w 3l", { kind: "remove", id: 2 }), "[1 3l]");
+  assertEquals(afterChange("1 3l", { kind: "remove", id: 3 }), "[1]");
 });
 
-Deno.test("voters and witnesses vote, learners do not", () => {
+Deno.test("changeConfiguration() refuses to remove the last voter", () => {
+  assertEquals(afterChange("1 3l", { kind: "remove", id: 1 }), "last_voter");
+});
+
+Deno.test("changeConfiguration() refuses to change an unknown member", () => {
+  assertEquals(afterChange("1 3l", { kind: "remove", id: 9 }), "unknown_member");
+  assertEquals(afterChange("1 3", { kind: "promote", id: 4, role: "voter" }), "unknown_member");
+});
+
+Deno.test("changeConfiguration() promotes a learner to a voter or a witness", () => {
+  assertEquals(afterChange("1 3l", { kind: "promote", id: 3, role: "voter" }), "[1 3]");
+  assertEquals(afterChange("1 3l", { kind: "promote", id: 3, role: "witness" }), "[1 3w]");
+});
+
+Deno.test("changeConfiguration() promotes only learners", () => {
+  assertEquals(afterChange("1 3", { kind: "promote", id: 3, role: "witness" }), "not_a_learner");
+});
+
+Deno.test("changeConfiguration() clears the pending promotion of a promoted learner", () => {
+  const next = changeConfiguration(testConfiguration("1 2l>voter"), { kind: "promote", id: 2, role: "voter" });
+
+  assert(typeof next !== "string");
+  assertEquals(next.members.map((member) => member.promoteTo), [null, null]);
+});
+
+Deno.test("changeConfiguration() keeps the role of a member that moves to another address", () => {
+  assertEquals(afterChange("1 3", { kind: "move", id: 3, address: "b" }), "[1 3]");
+});
+
+Deno.test("votersOf() includes witnesses, but not learners", () => {
   assertEquals(votersOf(testConfiguration("1 2w 3l 4")), [1, 2, 4]);
 });
 
@@ -80,50 +96,51 @@ Deno.test("a configuration survives encoding and decoding", () => {
 
 /** Configurations at the log indexes 2, 5 and 9. */
 function history(): ConfigurationHistory {
-  return [2, 5, 9].map((index): ConfigurationAt => {
-    return { index, configuration: testConfiguration(`${index}`) };
-  });
+  return [2, 5, 9].map((index) => ({ index, configuration: testConfiguration(`${index}`) }));
 }
 
 Deno.test("configurationAt() returns the latest configuration at or before an index", () => {
-  const table: [index: number, expected: number][] = [[0, 2], [2, 2], [4, 2], [5, 5], [99, 9]];
-  for (const [index, expected] of table) {
-    assertEquals(configurationAt(history(), index).index, expected);
+  assertEquals(configurationAt(history(), 2).index, 2);
+  assertEquals(configurationAt(history(), 4).index, 2);
+  assertEquals(configurationAt(history(), 5).index, 5);
+  assertEquals(configurationAt(history(), 99).index, 9);
+});
+
+Deno.test("configurationAt() returns the first configuration for an index before it", () => {
+  assertEquals(configurationAt(history(), 0).index, 2);
+});
+
+Deno.test("truncateConfigurations() restores the last configuration before an index", () => {
+  const cases = [
+    { from: 10, latest: 9 },
+    { from: 9, latest: 5 },
+    { from: 6, latest: 5 },
+    { from: 5, latest: 2 },
+    { from: 3, latest: 2 },
+  ];
+
+  for (const { from, latest } of cases) {
+    const configurations = history();
+    truncateConfigurations(configurations, from);
+    assertEquals(latestConfiguration(configurations).index, latest);
   }
 });
 
-Deno.test("truncateConfigurations() restores the previous configuration, and never removes the first", () => {
-  for (const [index, latest] of [[10, 9], [9, 5], [6, 5], [5, 2], [3, 2]]) {
-    const kept = history();
-    truncateConfigurations(kept, index ?? 0);
-    assertEquals(latestConfiguration(kept).index, latest);
-  }
+Deno.test("truncateConfigurations() refuses to remove the first configuration", () => {
   assertThrows(() => truncateConfigurations(history(), 2), InvariantError);
 });
 
 Deno.test("compactConfigurations() drops the configurations that were superseded by an index", () => {
-  const table: [index: number, kept: number[]][] = [[1, [2, 5, 9]], [5, [5, 9]], [8, [5, 9]], [99, [9]]];
-  for (const [index, expected] of table) {
-    const kept = history();
-    compactConfigurations(kept, index);
-    assertEquals(kept.map((item) => item.index), expected);
+  const cases = [
+    { upTo: 1, kept: [2, 5, 9] },
+    { upTo: 5, kept: [5, 9] },
+    { upTo: 8, kept: [5, 9] },
+    { upTo: 99, kept: [9] },
+  ];
+
+  for (const { upTo, kept } of cases) {
+    const configurations = history();
+    compactConfigurations(configurations, upTo);
+    assertEquals(configurations.map(({ index }) => index), kept);
   }
 });
-
-Deno.test("changeConfiguration() returns too_many_members instead of throwing", () => {
-  const add = { kind: "add", id: 1000, incarnation: 1, address: "", promoteTo: null } as const;
-
-  const full = changeConfiguration(configurationOfSize(MAX_MEMBERS), add);
-  assertEquals(full, "too_many_members");
-
-  const belowLimit = changeConfiguration(configurationOfSize(MAX_MEMBERS - 1), add);
-  assertEquals(typeof belowLimit, "object");
-});
-
-function configurationOfSize(size: number): Configuration {
-  const members = Array.from(
-    { length: size },
-    (_, index): Member => ({ id: index + 1, incarnation: 1, role: "voter", promoteTo: null, address: "" }),
-  );
-  return { members };
-}

@@ -1,5 +1,4 @@
-// `proposeAt(cluster, id, count, bytes)` proposes commands on a node. A new leader's log starts with two entries, the
-// configuration and its no-op.
+// Tests how proposals reach the Raft leader, and when they are refused. The nodes run on a simulated network and clock.
 
 import { assertEquals } from "@std/assert";
 import {
@@ -8,74 +7,109 @@ import {
   deliverAll,
   elapse,
   electNode,
+  healCluster,
   isolate,
   proposeAt,
   startCores,
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
+import type { CoreOptions } from "./types.ts";
 
-/** The reasons for which a node's proposals were rejected. */
-function reasons(cluster: TestCluster, id: number): string[] {
+const LEADER = 1;
+const FOLLOWER = 2;
+
+/** Two entries of the largest size may be uncommitted at a time. */
+const MAX_ENTRY_BYTES = 100;
+const LIMITS = { maxEntryBytes: MAX_ENTRY_BYTES, maxUncommittedBytes: 2 * MAX_ENTRY_BYTES };
+
+/** Three nodes that all know their leader. */
+function startWithLeader(options: Partial<CoreOptions> = {}): TestCluster {
+  const cluster = startCores("1 2 3", options);
+  electNode(cluster, LEADER);
+  elapse(cluster, 100);
+  return cluster;
+}
+
+/** Proposes commands at a node, and delivers all messages. */
+function propose(cluster: TestCluster, id: number, { count = 1, bytes = 1 } = {}): void {
+  proposeAt(cluster, id, count, bytes);
+  deliverAll(cluster);
+}
+
+/** The reasons for which a node's proposals have been refused so far. */
+function refusals(cluster: TestCluster, id: number): string[] {
   return coreNode(cluster, id).refused.map((item) => item.reason);
 }
 
-Deno.test("a follower rejects a proposal without a leader, and forwards it once there is one", () => {
+Deno.test("a follower refuses a proposal while there is no leader", () => {
   const cluster = startCores("1 2 3");
-  proposeAt(cluster, 2);
-  assertEquals(reasons(cluster, 2), ["not_leader"]);
 
-  electNode(cluster, 1);
-  elapse(cluster, 100);
-  proposeAt(cluster, 2, 3);
-  deliverAll(cluster);
-  assertEquals([reasons(cluster, 2), coreAt(cluster, 2).commit], [["not_leader"], 5]);
+  propose(cluster, FOLLOWER);
+
+  assertEquals(refusals(cluster, FOLLOWER), ["not_leader"]);
 });
 
-Deno.test("size limits reject individual proposals, on the leader and through a follower", () => {
-  const limits = { maxEntryBytes: 100, maxUncommittedBytes: 200 };
-  for (const id of [1, 2]) {
-    const cluster = startCores("1 2 3", limits);
-    electNode(cluster, 1);
-    elapse(cluster, 100);
+Deno.test("a follower forwards proposals to the leader", () => {
+  const cluster = startWithLeader();
 
-    proposeAt(cluster, id, 1, 101);
-    deliverAll(cluster);
-    assertEquals(reasons(cluster, id), ["too_large"], `at ${id}`);
+  propose(cluster, FOLLOWER, { count: 3 });
 
-    // Without acknowledgments nothing commits, so only two of these four fit.
-    cluster.lose = ({ kind }) => kind === "append_response";
-    proposeAt(cluster, id, 4, 100);
-    deliverAll(cluster);
-    assertEquals(reasons(cluster, id), ["too_large", "busy", "busy"]);
-
-    cluster.lose = () => false;
-    elapse(cluster, 500);
-    proposeAt(cluster, id, 1, 100);
-    deliverAll(cluster);
-    assertEquals(reasons(cluster, id).length, 3, "no further rejection after the commit");
-  }
-});
-
-Deno.test("a leader that has lost its quorum refuses proposals that could never commit", () => {
-  const cluster = startCores("1 2 3", { maxEntryBytes: 100, maxUncommittedBytes: 200 });
-  electNode(cluster, 1);
-
-  isolate(cluster, 1);
-  proposeAt(cluster, 1, 5, 100);
-  assertEquals(reasons(cluster, 1), ["busy", "busy", "busy"]);
-
-  elapse(cluster, 1200, [1]);
-  proposeAt(cluster, 1);
-  assertEquals(reasons(cluster, 1).at(-1), "not_leader");
+  const initialEntries = 2; // The configuration and the leader's no-op.
+  assertEquals(coreAt(cluster, FOLLOWER).commit, initialEntries + 3);
+  assertEquals(refusals(cluster, FOLLOWER), []);
 });
 
 Deno.test("forwarded proposals are split into messages of at most maxAppendBytes", () => {
-  const cluster = startCores("1 2 3", { maxAppendBytes: 250 });
-  electNode(cluster, 1);
-  elapse(cluster, 100);
+  const cluster = startWithLeader({ maxAppendBytes: 250 });
+  const count = 5;
+  const bytes = 100;
 
-  proposeAt(cluster, 2, 5, 100);
+  proposeAt(cluster, FOLLOWER, count, bytes);
 
-  const sizes = cluster.wire.map((item) => item.kind === "forward" ? item.proposals.length : 0);
-  assertEquals(sizes, [2, 2, 1]);
+  const proposalsPerMessage = cluster.wire.map((message) => message.kind === "forward" ? message.proposals.length : 0);
+  assertEquals(proposalsPerMessage, [2, 2, 1]);
+});
+
+for (const [node, id] of [["the leader", LEADER], ["a follower", FOLLOWER]] as const) {
+  Deno.test(`a proposal at ${node} is refused if it exceeds maxEntryBytes`, () => {
+    const cluster = startWithLeader(LIMITS);
+
+    propose(cluster, id, { bytes: MAX_ENTRY_BYTES + 1 });
+
+    assertEquals(refusals(cluster, id), ["too_large"]);
+  });
+
+  Deno.test(`proposals at ${node} are refused only while they would exceed maxUncommittedBytes`, () => {
+    const cluster = startWithLeader(LIMITS);
+
+    // Without acknowledgments nothing commits, so only two of these four fit.
+    cluster.lose = ({ kind }) => kind === "append_response";
+    propose(cluster, id, { count: 4, bytes: MAX_ENTRY_BYTES });
+    assertEquals(refusals(cluster, id), ["busy", "busy"]);
+
+    healCluster(cluster);
+    elapse(cluster, 500);
+    propose(cluster, id, { bytes: MAX_ENTRY_BYTES });
+    assertEquals(refusals(cluster, id), ["busy", "busy"], "no further refusal after the commit");
+  });
+}
+
+Deno.test("an isolated leader accepts no more than maxUncommittedBytes", () => {
+  const cluster = startWithLeader(LIMITS);
+  isolate(cluster, LEADER);
+
+  propose(cluster, LEADER, { count: 5, bytes: MAX_ENTRY_BYTES });
+
+  assertEquals(refusals(cluster, LEADER), ["busy", "busy", "busy"]);
+});
+
+Deno.test("an isolated leader refuses proposals as a non-leader after the election timeout of 1 s", () => {
+  const cluster = startWithLeader(LIMITS);
+  isolate(cluster, LEADER);
+  propose(cluster, LEADER, { count: 2, bytes: MAX_ENTRY_BYTES });
+
+  elapse(cluster, 1200, [LEADER]);
+  propose(cluster, LEADER);
+
+  assertEquals(refusals(cluster, LEADER), ["not_leader"]);
 });

@@ -1,3 +1,7 @@
+// Tests the Raft log in memory. Its base is the last entry that was compacted away, of which only the index and the
+// term remain. `savedIndex` is the last entry that was handed to the disk, and `stableIndex` the last that is durable.
+// `testEntry(index, term)` builds an entry.
+
 import { assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
 import { testEntry } from "../../tests/kits/raft/core/fixtures.ts";
@@ -19,78 +23,140 @@ import {
   truncateLog,
 } from "./log.ts";
 
-/** Entries 4 to 9 of terms 2 2 3 3 5 5 behind a base at 3 of term 1, each of 10 bytes. */
+const DATA_BYTES = 10;
+const ENTRY_BYTES = ENTRY_OVERHEAD_BYTES + DATA_BYTES;
+const BASE_INDEX = 3;
+
+/**
+ * A durable log:
+ *
+ *     index  3 (base)  4  5  6  7  8  9
+ *     term   1         2  2  3  3  5  5
+ */
 function sample(): Log {
   const terms = [2, 2, 3, 3, 5, 5];
-  return createLog(3, 1, terms.map((term, i) => testEntry(4 + i, term, 10)));
+  return createLog(BASE_INDEX, 1, terms.map((term, i) => testEntry(BASE_INDEX + 1 + i, term, DATA_BYTES)));
 }
 
-const SIZE = ENTRY_OVERHEAD_BYTES + 10;
+/** The indexes of a slice of the sample log. */
+function slice(
+  { from, maxEntries = 9, maxBytes = 9999 }: { from: number; maxEntries?: number; maxBytes?: number },
+): number[] {
+  return sliceLog(sample(), from, maxEntries, maxBytes).map(({ index }) => index);
+}
 
-Deno.test("termAt() returns terms from the log's base to its last entry, and null outside", () => {
+Deno.test("termAt() returns the terms from the base to the last entry", () => {
+  assertEquals(termAt(sample(), BASE_INDEX), 1);
+  assertEquals(termAt(sample(), 4), 2);
+  assertEquals(termAt(sample(), 9), 5);
+});
+
+Deno.test("termAt() returns null outside the log", () => {
+  assertEquals(termAt(sample(), BASE_INDEX - 1), null);
+  assertEquals(termAt(sample(), 10), null);
+});
+
+Deno.test("lastIndex() and lastTerm() describe the last entry", () => {
+  assertEquals(lastIndex(sample()), 9);
+  assertEquals(lastTerm(sample()), 5);
+});
+
+Deno.test("lastIndex() and lastTerm() describe the base of an empty log", () => {
+  const log = createLog(BASE_INDEX, 1, []);
+
+  assertEquals(lastIndex(log), BASE_INDEX);
+  assertEquals(lastTerm(log), 1);
+});
+
+Deno.test("entryAt() throws for an entry that the log does not hold", () => {
+  assertThrows(() => entryAt(sample(), BASE_INDEX), InvariantError);
+  assertThrows(() => entryAt(sample(), 10), InvariantError);
+});
+
+Deno.test("sliceLog() returns the entries from an index to the end", () => {
+  assertEquals(slice({ from: 4 }), [4, 5, 6, 7, 8, 9]);
+  assertEquals(slice({ from: 10 }), []);
+});
+
+Deno.test("sliceLog() stops at the limit of entries", () => {
+  assertEquals(slice({ from: 4, maxEntries: 2 }), [4, 5]);
+});
+
+Deno.test("sliceLog() stops at the limit of bytes", () => {
+  assertEquals(slice({ from: 4, maxBytes: 2 * ENTRY_BYTES }), [4, 5]);
+  assertEquals(slice({ from: 4, maxBytes: 3 * ENTRY_BYTES - 1 }), [4, 5]);
+});
+
+Deno.test("sliceLog() returns one entry even if that exceeds the limit of bytes", () => {
+  assertEquals(slice({ from: 8, maxBytes: 1 }), [8]);
+});
+
+Deno.test("sliceLog() throws for a compacted entry", () => {
+  assertThrows(() => slice({ from: BASE_INDEX }), InvariantError);
+});
+
+Deno.test("appendToLog() throws for any index but the next", () => {
+  assertThrows(() => appendToLog(sample(), testEntry(11, 5)), InvariantError);
+  assertThrows(() => appendToLog(sample(), testEntry(9, 5)), InvariantError);
+});
+
+Deno.test("appendToLog() throws for a lower term than the last entry's", () => {
+  assertThrows(() => appendToLog(sample(), testEntry(10, 4)), InvariantError);
+});
+
+Deno.test("appendNew() adds an unsaved entry at the next index", () => {
   const log = sample();
-  const terms = [2, 3, 4, 9, 10].map((index) => termAt(log, index));
+  const term = 6;
 
-  assertEquals(terms, [null, 1, 2, 5, null]);
-  assertEquals([lastIndex(log), lastTerm(log)], [9, 5]);
-  assertEquals([lastIndex(createLog(3, 1, [])), lastTerm(createLog(3, 1, []))], [3, 1]);
-  for (const index of [3, 10]) {
-    assertThrows(() => entryAt(log, index), InvariantError);
-  }
+  const entry = appendNew(log, term, "noop", new Uint8Array());
+
+  assertEquals(entry.index, 10);
+  assertEquals(log.savedIndex, 9);
+  assertEquals(log.stableIndex, 9);
 });
 
-Deno.test("sliceLog() respects its limits, but returns at least one entry", () => {
-  const table = [
-    { from: 4, entries: 9, bytes: 9999, expected: [4, 5, 6, 7, 8, 9] },
-    { from: 4, entries: 2, bytes: 9999, expected: [4, 5] },
-    { from: 4, entries: 9, bytes: 2 * SIZE, expected: [4, 5] },
-    { from: 4, entries: 9, bytes: 3 * SIZE - 1, expected: [4, 5] },
-    { from: 8, entries: 9, bytes: 1, expected: [8] },
-    { from: 10, entries: 9, bytes: 9999, expected: [] },
-  ];
-  for (const { from, entries, bytes, expected } of table) {
-    const indexes = sliceLog(sample(), from, entries, bytes).map((e) => e.index);
-    assertEquals(indexes, expected);
-  }
-
-  assertThrows(() => sliceLog(sample(), 3, 1, 1), InvariantError);
-});
-
-Deno.test("appendToLog() rejects a gap, a duplicate index and a lower term", () => {
-  for (const wrong of [testEntry(11, 5), testEntry(9, 5), testEntry(10, 4)]) {
-    assertThrows(() => appendToLog(sample(), wrong), InvariantError);
-  }
-});
-
-Deno.test("appendNew() takes the next index, and does not mark the entry as saved or durable", () => {
-  const log = sample();
-  assertEquals(appendNew(log, 6, "noop", new Uint8Array()).index, 10);
-  assertEquals([log.savedIndex, log.stableIndex], [9, 9]);
-});
-
-Deno.test("truncateLog() lowers the saved index, the stable index and the size", () => {
-  for (const index of [4, 7, 9, 10]) {
+Deno.test("truncateLog() removes the entries from an index on", () => {
+  for (const from of [4, 7, 9, 10]) {
     const log = sample();
 
-    truncateLog(log, index);
-    const kept = index - 1;
+    truncateLog(log, from);
 
-    assertEquals([lastIndex(log), log.savedIndex, log.stableIndex], [kept, kept, kept]);
-    assertEquals(log.sizeBytes, (kept - 3) * SIZE);
+    const lastKept = from - 1;
+    assertEquals(lastIndex(log), lastKept);
+    assertEquals(log.savedIndex, lastKept);
+    assertEquals(log.stableIndex, lastKept);
+    assertEquals(log.sizeBytes, (lastKept - BASE_INDEX) * ENTRY_BYTES);
   }
-  assertThrows(() => truncateLog(sample(), 3), InvariantError);
 });
 
-Deno.test("dropLogPrefix() keeps the term of its last entry and refuses what is not durable", () => {
-  for (const index of [2, 3, 4, 7, 9]) {
+Deno.test("truncateLog() throws for the base", () => {
+  assertThrows(() => truncateLog(sample(), BASE_INDEX), InvariantError);
+});
+
+Deno.test("dropLogPrefix() makes the last dropped entry the base", () => {
+  for (const { index, term } of [{ index: 4, term: 2 }, { index: 7, term: 3 }, { index: 9, term: 5 }]) {
     const log = sample();
 
     dropLogPrefix(log, index);
-    const base = Math.max(index, 3);
 
-    assertEquals([log.baseIndex, log.baseTerm, lastIndex(log)], [base, termAt(sample(), base), 9]);
-    assertEquals(log.sizeBytes, (9 - base) * SIZE);
+    assertEquals(log.baseIndex, index);
+    assertEquals(log.baseTerm, term);
+    assertEquals(lastIndex(log), 9);
+    assertEquals(log.sizeBytes, (9 - index) * ENTRY_BYTES);
   }
+});
+
+Deno.test("dropLogPrefix() changes nothing for an index that is already compacted", () => {
+  for (const index of [BASE_INDEX - 1, BASE_INDEX]) {
+    const log = sample();
+
+    dropLogPrefix(log, index);
+
+    assertEquals(log, sample());
+  }
+});
+
+Deno.test("dropLogPrefix() throws for an entry that is not durable", () => {
   const log = sample();
   appendToLog(log, testEntry(10, 5));
 
@@ -99,37 +165,48 @@ Deno.test("dropLogPrefix() keeps the term of its last entry and refuses what is 
 
 Deno.test("clearLog() leaves a durable, empty log behind the snapshot", () => {
   const log = sample();
-
   appendToLog(log, testEntry(10, 5));
-  clearLog(log, 7, 4);
-  const { baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes } = log;
+  const snapshot = { index: 7, term: 4 };
 
-  assertEquals([baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes], [7, 4, 7, 7, 0]);
+  clearLog(log, snapshot.index, snapshot.term);
+
+  assertEquals(log.baseIndex, snapshot.index);
+  assertEquals(log.baseTerm, snapshot.term);
+  assertEquals(log.savedIndex, snapshot.index);
+  assertEquals(log.stableIndex, snapshot.index);
+  assertEquals(log.sizeBytes, 0);
 });
 
-Deno.test("isUpToDate() compares terms first, then lengths", () => {
-  const table: [index: number, term: number, expected: boolean][] = [[9, 5, true], [10, 5, true], [8, 5, false], [
-    1,
-    6,
-    true,
-  ], [99, 4, false]];
-  for (const [index, term, expected] of table) {
-    assertEquals(isUpToDate(sample(), index, term), expected, `${index}@${term}`);
-  }
+/** Whether a log that ends with this entry is at least as up to date as the sample (Raft paper, section 5.4.1). */
+function isAsUpToDate({ index, term }: { index: number; term: number }): boolean {
+  return isUpToDate(sample(), index, term);
+}
+
+Deno.test("isUpToDate() prefers the later last term, whatever the length", () => {
+  assertEquals(isAsUpToDate({ index: 1, term: 6 }), true);
+  assertEquals(isAsUpToDate({ index: 99, term: 4 }), false);
 });
 
-Deno.test("conflictByTerm() finds the last entry that can match", () => {
-  const table: [index: number, term: number, expected: number][] = [
-    [9, 5, 9],
-    [9, 4, 7],
-    [9, 3, 7],
-    [8, 2, 5],
-    [9, 1, 3],
-    [9, 0, 3],
-    [99, 9, 9],
-    [1, 9, 3],
-  ];
-  for (const [index, term, expected] of table) {
-    assertEquals(conflictByTerm(sample(), index, term), expected);
-  }
+Deno.test("isUpToDate() compares lengths if the last terms are equal", () => {
+  assertEquals(isAsUpToDate({ index: 8, term: 5 }), false);
+  assertEquals(isAsUpToDate({ index: 9, term: 5 }), true);
+  assertEquals(isAsUpToDate({ index: 10, term: 5 }), true);
+});
+
+function lastPossibleMatch({ index, term }: { index: number; term: number }): number {
+  return conflictByTerm(sample(), index, term);
+}
+
+Deno.test("conflictByTerm() finds the last entry up to an index whose term is not above the given one", () => {
+  assertEquals(lastPossibleMatch({ index: 9, term: 5 }), 9);
+  assertEquals(lastPossibleMatch({ index: 9, term: 4 }), 7);
+  assertEquals(lastPossibleMatch({ index: 9, term: 3 }), 7);
+  assertEquals(lastPossibleMatch({ index: 8, term: 2 }), 5);
+  assertEquals(lastPossibleMatch({ index: 9, term: 1 }), BASE_INDEX);
+});
+
+Deno.test("conflictByTerm() stays between the base and the last entry", () => {
+  assertEquals(lastPossibleMatch({ index: 9, term: 0 }), BASE_INDEX);
+  assertEquals(lastPossibleMatch({ index: 1, term: 9 }), BASE_INDEX);
+  assertEquals(lastPossibleMatch({ index: 99, term: 9 }), 9);
 });

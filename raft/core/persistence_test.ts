@@ -1,7 +1,13 @@
-// With `autoPersist = false`, a node's disk writes stay pending until `persist(cluster, id, count)` completes them.
-// Entry 1 of every log is the configuration, and entry 2 the first leader's no-op.
+// Tests that a Raft node acts on its state only once that is durable.
+//
+// The nodes run on a simulated network, disk and clock. With `autoPersist = false`, a node's disk writes stay pending
+// until `persist()` completes them. `stableIndex` is the last durable entry. Entry 1 of every log is the configuration,
+// of term 1, and entry 2 the first leader's no-op. `termsOf()` lists the terms of a log's entries.
+//
+// `testMessage(from, to, term, body)` builds a message. `proposeAt(cluster, id, count)` proposes commands at a node, by
+// default one. `testDisk(members, terms)` holds the configuration as entry 1, and then entries of those terms.
 
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import {
   coreAt,
   coreNode,
@@ -18,100 +24,120 @@ import {
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import { termsOf, testConfiguration, testDisk, testEntry, testMessage } from "../../tests/kits/raft/core/fixtures.ts";
-import type { Message } from "./messages.ts";
-import type { Entry, Term } from "./types.ts";
 
-/** An append to member 1. `append(2, 3, [1, 1], …)` is from node 2 in term 3, and follows index 1 of term 1. */
-function append(
-  from: number,
-  term: Term,
-  [prevIndex, prevTerm]: readonly [number, Term],
-  entries: readonly Entry[],
-  commit = 1,
-): Message {
-  const kind = "append";
-  return testMessage(from, 1, term, { kind, prevIndex, prevTerm, entries, commit });
+interface Append {
+  readonly from?: number;
+  readonly term: number;
+  /** The entry that the new ones follow; by default the configuration. */
+  readonly after?: { readonly index: number; readonly term: number };
+  readonly count?: number;
+  readonly commit?: number;
 }
 
-/** Member 1's append responses. "ok 2 t2" acknowledges index 2 in term 2. */
-function acknowledged(cluster: TestCluster): string[] {
-  const responses: string[] = [];
-  for (const message of cluster.sent) {
-    if (message.kind !== "append_response" || message.from !== 1) continue;
-    responses.push(`${message.ok ? "ok" : "no"} ${message.index} t${message.term}`);
-  }
-  return responses;
+/** Sends node 1 `count` entries of the leader's own term. */
+function append(
+  cluster: TestCluster,
+  { from = 2, term, after = { index: 1, term: 1 }, count = 1, commit = 1 }: Append,
+): void {
+  const entries = Array.from({ length: count }, (_, i) => testEntry(after.index + 1 + i, term));
+  const body = { kind: "append", prevIndex: after.index, prevTerm: after.term, entries, commit } as const;
+  deliverOne(cluster, testMessage(from, 1, term, body));
+}
+
+/** Node 1's responses to appends so far, such as "ok 2 in term 2", which acknowledges index 2. */
+function responses(cluster: TestCluster): string[] {
+  return cluster.sent
+    .filter((message) => message.kind === "append_response")
+    .filter(({ from }) => from === 1)
+    .map(({ ok, index, term }) => `${ok ? "ok" : "no"} ${index} in term ${term}`);
+}
+
+/** Completes only the oldest pending write of node 1. */
+function persistOneWrite(cluster: TestCluster): void {
+  persist(cluster, 1, 1);
 }
 
 Deno.test("entries are acknowledged once they are durable, in the order of their writes", () => {
   const cluster = startCores("1 2 3");
   coreNode(cluster, 1).autoPersist = false;
 
-  deliverOne(cluster, append(2, 2, [1, 1], [testEntry(2, 2)]));
-  deliverOne(cluster, append(2, 2, [2, 2], [testEntry(3, 2)]));
-  assertEquals(acknowledged(cluster), []);
+  append(cluster, { term: 2 });
+  append(cluster, { term: 2, after: { index: 2, term: 2 } });
+  assertEquals(responses(cluster), []);
 
-  persist(cluster, 1, 1);
-  assertEquals(acknowledged(cluster), ["ok 2 t2"]);
+  persistOneWrite(cluster);
+  assertEquals(responses(cluster), ["ok 2 in term 2"]);
 
-  persist(cluster, 1, 1);
-  assertEquals(acknowledged(cluster), ["ok 2 t2", "ok 3 t2"]);
+  persistOneWrite(cluster);
+  assertEquals(responses(cluster), ["ok 2 in term 2", "ok 3 in term 2"]);
 });
 
 Deno.test("a repeated append is acknowledged no sooner than the first one", () => {
   const cluster = startCores("1 2 3");
   coreNode(cluster, 1).autoPersist = false;
 
-  const first = append(2, 2, [1, 1], [testEntry(2, 2)]);
-  deliverOne(cluster, first);
-  deliverOne(cluster, first);
-  assertEquals(acknowledged(cluster), []);
+  append(cluster, { term: 2 });
+  append(cluster, { term: 2 });
+  assertEquals(responses(cluster), []);
 
   persist(cluster, 1);
-  assertEquals(acknowledged(cluster), ["ok 2 t2", "ok 2 t2"]);
+  assertEquals(responses(cluster), ["ok 2 in term 2", "ok 2 in term 2"]);
 });
 
-Deno.test("the write of an entry that was replaced does not make its successor durable (ABA)", () => {
+/** Node 1 has two pending writes: entries 2 and 3 of term 2, and then their replacements of term 3. */
+function startWithReplacedEntries(): TestCluster {
   const cluster = startCores("1 2 3");
-  const { core } = coreNode(cluster, 1);
-
   coreNode(cluster, 1).autoPersist = false;
-  deliverOne(cluster, append(2, 2, [1, 1], [testEntry(2, 2), testEntry(3, 2)]));
-  deliverOne(cluster, append(3, 3, [1, 1], [testEntry(2, 3), testEntry(3, 3)]));
-  persist(cluster, 1, 1);
-  assertEquals(core.log.stableIndex, 1);
+  append(cluster, { from: 2, term: 2, count: 2 });
+  append(cluster, { from: 3, term: 3, count: 2 });
+  return cluster;
+}
 
-  deliverOne(cluster, append(2, 4, [3, 3], [testEntry(4, 4)]));
-  persist(cluster, 1, 1);
-  assertEquals(core.log.stableIndex, 3);
+Deno.test("the write of a replaced entry does not make its replacement durable", () => {
+  const cluster = startWithReplacedEntries();
 
-  persist(cluster, 1);
-  assertEquals([core.log.stableIndex, termsOf(core)], [4, [1, 3, 3, 4]]);
-  assertEquals(acknowledged(cluster), ["ok 3 t2", "ok 3 t3", "ok 4 t4"]);
+  persistOneWrite(cluster);
+
+  assertEquals(coreAt(cluster, 1).log.stableIndex, 1);
+});
+
+Deno.test("replacements become durable with their own write, even if a later term has begun", () => {
+  const cluster = startWithReplacedEntries();
+  const follower = coreAt(cluster, 1);
+  persistOneWrite(cluster);
+  append(cluster, { from: 2, term: 4, after: { index: 3, term: 3 } });
+
+  persistOneWrite(cluster);
+  assertEquals(follower.log.stableIndex, 3);
+
+  persistOneWrite(cluster);
+  assertEquals(follower.log.stableIndex, 4);
+  assertEquals(termsOf(follower), [1, 3, 3, 4]);
+  assertEquals(responses(cluster), ["ok 3 in term 2", "ok 3 in term 3", "ok 4 in term 4"]);
 });
 
 Deno.test("a single node commits an entry only once it is durable", () => {
   const cluster = startCores("1");
-  electNode(cluster, 1);
+  const leader = electNode(cluster, 1);
   coreNode(cluster, 1).autoPersist = false;
 
   proposeAt(cluster, 1);
-  const { core } = coreNode(cluster, 1);
-  assertEquals(core.commit, 2);
+  assertEquals(leader.commit, 2);
 
   persist(cluster, 1);
-  assertEquals(core.commit, 3);
+  assertEquals(leader.commit, 3);
 });
 
 Deno.test("a leader counts itself toward the quorum only once its entry is durable", () => {
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
   coreNode(cluster, 1).autoPersist = false;
-
   crash(cluster, 3);
+
   proposeAt(cluster, 1);
   deliverAll(cluster);
-  assertEquals([leader.commit, coreAt(cluster, 2).log.stableIndex], [2, 3]);
+  assertEquals(coreAt(cluster, 2).log.stableIndex, 3);
+  assertEquals(leader.commit, 2);
 
   persist(cluster, 1);
   assertEquals(leader.commit, 3);
@@ -125,65 +151,73 @@ Deno.test("a leader's followers alone can commit while its disk is slow", () => 
   proposeAt(cluster, 1);
   deliverAll(cluster);
 
-  assertEquals([leader.commit, leader.log.stableIndex], [3, 2]);
+  assertEquals(leader.commit, 3);
+  assertEquals(leader.log.stableIndex, 2);
 });
 
-Deno.test("a candidate requests votes only once its own vote is durable", () => {
+/** Node 1 has become a candidate for term 2, and the write of its own vote is pending. */
+function startWithPendingVote(): TestCluster {
   const cluster = startCores("1 2 3");
   coreNode(cluster, 1).autoPersist = false;
-
   stepCore(cluster, 1, { kind: "campaign" });
   deliverAll(cluster);
-  const { core } = coreNode(cluster, 1);
-  assertEquals([core.role, core.votes.size], ["candidate", 0]);
-  assertEquals(cluster.sent.some(({ kind }) => kind === "vote"), false);
+  return cluster;
+}
+
+Deno.test("a candidate requests votes only once its own vote is durable", () => {
+  const cluster = startWithPendingVote();
+  const candidate = coreAt(cluster, 1);
+  assertEquals(candidate.role, "candidate");
+  assertEquals(candidate.votes.size, 0);
+  assertEquals(cluster.sent.filter(({ kind }) => kind === "vote"), []);
 
   persist(cluster, 1);
   deliverAll(cluster);
-  assertEquals(core.role, "leader");
+
+  assertEquals(candidate.role, "leader");
 });
 
 Deno.test("a candidate's own vote does not count if it becomes durable after another node has won", () => {
-  const cluster = startCores("1 2 3");
-  coreNode(cluster, 1).autoPersist = false;
+  const cluster = startWithPendingVote();
+  const heartbeatOfWinner = testMessage(2, 1, 2, { kind: "heartbeat", commit: 1, round: 0 });
 
-  stepCore(cluster, 1, { kind: "campaign" });
-  deliverAll(cluster);
-  const body = { kind: "heartbeat", commit: 1, round: 0 } as const;
-  deliverOne(cluster, testMessage(2, 1, 2, body));
+  deliverOne(cluster, heartbeatOfWinner);
   persist(cluster, 1);
 
-  const { core } = coreNode(cluster, 1);
-  assertEquals([core.role, core.votes.size, core.votedFor], ["follower", 0, 1]);
+  const node = coreAt(cluster, 1);
+  assertEquals(node.role, "follower");
+  assertEquals(node.votes.size, 0);
+  assertEquals(node.votedFor, 1);
 });
 
 Deno.test("a restarted node has only the term and the entries that were durable", () => {
   const cluster = startCores("1 2 3");
-
-  deliverOne(cluster, append(2, 2, [1, 1], [testEntry(2, 2), testEntry(3, 2)], 3));
+  append(cluster, { term: 2, count: 2, commit: 3 });
   coreNode(cluster, 1).autoPersist = false;
-  deliverOne(cluster, append(2, 3, [3, 2], [testEntry(4, 3)], 4));
+  append(cluster, { term: 3, after: { index: 3, term: 2 }, commit: 4 });
+
   crash(cluster, 1);
   restartCore(cluster, 1);
 
-  const { core } = coreNode(cluster, 1);
-  assertEquals([core.term, termsOf(core)], [2, [1, 2, 2]]);
-  assertEquals(core.commit <= 3, true);
+  const node = coreAt(cluster, 1);
+  assertEquals(node.term, 2);
+  assertEquals(termsOf(node), [1, 2, 2]);
+  assert(node.commit <= 3);
 });
 
 Deno.test("a cluster keeps all committed entries when every node loses power", () => {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
-
-  for (let round = 0; round < 5; round++) {
-    proposeAt(cluster, 1, 3);
+  const commandsPerBatch = 3;
+  for (let batch = 0; batch < 5; batch++) {
+    proposeAt(cluster, 1, commandsPerBatch);
     deliverAll(cluster);
   }
-
-  // These three proposals reach no disk.
+  // One more batch reaches no disk.
   for (const id of [1, 2, 3]) coreNode(cluster, id).autoPersist = false;
-  proposeAt(cluster, 1, 3);
+  proposeAt(cluster, 1, commandsPerBatch);
   deliverAll(cluster);
+
   for (const id of [1, 2, 3]) {
     crash(cluster, id);
     restartCore(cluster, id);
@@ -192,16 +226,17 @@ Deno.test("a cluster keeps all committed entries when every node loses power", (
   elapse(cluster, 4000);
 
   // Two initial entries, 15 proposals and the new leader's no-op. The kit checks that no committed entry changed.
-  assertEquals([...cluster.nodes.values()].map(({ core }) => core.commit), [18, 18, 18]);
+  for (const id of [1, 2, 3]) assertEquals(coreAt(cluster, id).commit, 18);
 });
 
 Deno.test("a follower replaces a longer tail of an older term with the leader's entries", () => {
   const initial = testConfiguration("1 2 3");
   const disks = { 1: testDisk(initial, [2, 2, 2]), 2: testDisk(initial, [3]) };
   const cluster = startCores(initial, {}, disks);
-  electNode(cluster, 2);
 
+  electNode(cluster, 2);
   elapse(cluster, 300);
 
+  // The last entry is the no-op of node 2, which leads term 4.
   assertEquals(termsOf(coreAt(cluster, 1)), [1, 3, 4]);
 });

@@ -1,4 +1,8 @@
-import { assert, assertEquals } from "@std/assert";
+// Tests what a Raft leader tracks about a follower: `match` is the last entry that it is known to have, and `next` the
+// next one to send. In the state "probe" the leader sends one append at a time, to find where the logs agree. In
+// "replicate" it pipelines them, and they are in flight until acknowledged.
+
+import { assertEquals } from "@std/assert";
 import {
   addInflight,
   becomeProbe,
@@ -10,9 +14,15 @@ import {
   recordRejection,
 } from "./progress.ts";
 
+function newFollower({ next }: { next: number }): Progress {
+  const id = 2;
+  const nowMs = 0;
+  return createProgress(id, next, nowMs);
+}
+
 /** A follower that matches up to 5, with entries 6 to 8 (300 bytes) and 9 to 10 (200 bytes) in flight. */
-function streaming(): Progress {
-  const progress = createProgress(2, 6, 0);
+function replicating(): Progress {
+  const progress = newFollower({ next: 6 });
   recordAck(progress, 5);
   becomeReplicate(progress);
   addInflight(progress, 8, 300);
@@ -21,87 +31,148 @@ function streaming(): Progress {
   return progress;
 }
 
-Deno.test("recordAck() frees acknowledged batches, and never lowers the match index", () => {
-  const table = [
-    { ack: 4, news: false, match: 5, next: 11, inflightBytes: 500 },
-    { ack: 5, news: false, match: 5, next: 11, inflightBytes: 500 },
-    { ack: 7, news: true, match: 7, next: 11, inflightBytes: 500 },
-    { ack: 8, news: true, match: 8, next: 11, inflightBytes: 200 },
-    { ack: 10, news: true, match: 10, next: 11, inflightBytes: 0 },
-    { ack: 12, news: true, match: 12, next: 13, inflightBytes: 0 },
-  ];
-  for (const { ack, news: advanced, ...expected } of table) {
-    const progress = streaming();
-    assertEquals(recordAck(progress, ack), advanced, `ack ${ack}`);
-    const { match, next, inflightBytes } = progress;
-    assertEquals({ match, next, inflightBytes }, expected, `ack ${ack}`);
+/** A follower that has been sent a probe, which asks whether it has the entry before `next`. */
+function probing({ match, next }: { match: number; next: number }): Progress {
+  return { ...newFollower({ next }), match, state: { kind: "probe", sent: true } };
+}
+
+/** The follower lacks entry `index`, and hints that it may have entry `hint`. Returns false for a stale rejection. */
+function reject(progress: Progress, { index, hint }: { index: number; hint: number }): boolean {
+  return recordRejection(progress, index, hint);
+}
+
+Deno.test("recordAck() ignores an index that is not beyond the match", () => {
+  for (const index of [4, 5]) {
+    const progress = replicating();
+
+    const hasAdvanced = recordAck(progress, index);
+
+    assertEquals(hasAdvanced, false);
+    assertEquals(progress, replicating());
   }
 });
 
-Deno.test("a rejection below the match index changes nothing", () => {
-  for (const rejected of [0, 4, 5]) {
-    const progress = streaming();
-    assertEquals(recordRejection(progress, rejected, 0), false);
+Deno.test("recordAck() advances the match, freeing each append that is fully acknowledged", () => {
+  const cases = [{ index: 7, inflightBytes: 500 }, { index: 8, inflightBytes: 200 }, { index: 10, inflightBytes: 0 }];
+
+  for (const { index, inflightBytes } of cases) {
+    const progress = replicating();
+
+    const hasAdvanced = recordAck(progress, index);
+
+    assertEquals(hasAdvanced, true);
+    assertEquals(progress.match, index);
+    assertEquals(progress.inflightBytes, inflightBytes);
+    assertEquals(progress.next, 11);
+  }
+});
+
+Deno.test("recordAck() moves the next index past an acknowledgment beyond what was sent", () => {
+  const progress = replicating();
+
+  const hasAdvanced = recordAck(progress, 12);
+
+  assertEquals(hasAdvanced, true);
+  assertEquals(progress.match, 12);
+  assertEquals(progress.next, 13);
+  assertEquals(progress.inflightBytes, 0);
+});
+
+Deno.test("a rejection up to the match is stale while replicating", () => {
+  for (const index of [0, 4, 5]) {
+    const progress = replicating();
+
+    const isCurrent = reject(progress, { index, hint: 0 });
+
+    assertEquals(isCurrent, false);
     assertEquals(progress.state.kind, "replicate");
   }
 });
 
-Deno.test("a rejection while pipelining starts a probe after the match index", () => {
-  const progress = streaming();
-  assertEquals(recordRejection(progress, 8, 7), true);
+Deno.test("a rejection while replicating starts a probe after the match", () => {
+  const progress = replicating();
 
-  const { next, inflightBytes, inflight, state } = progress;
-  assertEquals([next, inflightBytes, inflight.length, state.kind], [6, 0, 0, "probe"]);
-});
+  const isCurrent = reject(progress, { index: 8, hint: 7 });
 
-Deno.test("a rejected probe goes back to the hint, at least one, and never below the match", () => {
-  const table = [
-    { match: 0, next: 20, rejected: 19, hint: 7, expected: 8 },
-    { match: 0, next: 20, rejected: 19, hint: 30, expected: 19 },
-    { match: 9, next: 20, rejected: 19, hint: 3, expected: 10 },
-    { match: 0, next: 2, rejected: 1, hint: 0, expected: 1 },
-    { match: 0, next: 20, rejected: 12, hint: 3, expected: 20 },
-  ];
-  for (const { match, next, rejected, hint, expected } of table) {
-    const progress = createProgress(2, next, 0);
-
-    progress.match = match;
-    progress.state = { kind: "probe", sent: true };
-    const advanced = recordRejection(progress, rejected, hint);
-
-    assertEquals([advanced, progress.next], [rejected === next - 1, expected]);
-    assertEquals(progress.state, { kind: "probe", sent: !advanced });
-  }
-});
-
-Deno.test("a member that is sent a snapshot ignores rejections", () => {
-  const progress = createProgress(2, 6, 0);
-  const configuration = { members: [] };
-  const snapshot = { index: 9, term: 1, configuration, configurationIndex: 1, sizeBytes: 1 };
-
-  progress.state = { kind: "snapshot", snapshot, offset: 0, waiting: true, isUnreadable: false, sentAtMs: 0 };
-
-  assertEquals(recordRejection(progress, 5, 0), false);
-});
-
-Deno.test("freeOneInflight() and becomeProbe() release the in-flight bytes", () => {
-  const progress = streaming();
-  freeOneInflight(progress);
-  assertEquals([progress.inflight.length, progress.inflightBytes], [1, 200]);
-
-  becomeProbe(progress);
-  assertEquals([progress.inflight.length, progress.inflightBytes], [0, 0]);
-
-  freeOneInflight(progress);
+  assertEquals(isCurrent, true);
+  assertEquals(progress.state.kind, "probe");
+  assertEquals(progress.next, 6);
+  assertEquals(progress.inflight, []);
   assertEquals(progress.inflightBytes, 0);
 });
 
-Deno.test("a follower that lost acknowledged entries is sent them again", () => {
-  const progress = createProgress(2, 1, 0);
+for (
+  const { name, match, next, hint, expectedNext } of [
+    { name: "continues after the hint", match: 0, next: 20, hint: 7, expectedNext: 8 },
+    { name: "goes back by one if the hint is higher", match: 0, next: 20, hint: 30, expectedNext: 19 },
+    { name: "does not go back beyond the match", match: 9, next: 20, hint: 3, expectedNext: 10 },
+    { name: "can go back to the first entry", match: 0, next: 2, hint: 0, expectedNext: 1 },
+  ]
+) {
+  Deno.test(`a rejected probe ${name}`, () => {
+    const progress = probing({ match, next });
 
+    const isCurrent = reject(progress, { index: next - 1, hint });
+
+    assertEquals(isCurrent, true);
+    assertEquals(progress.next, expectedNext);
+    assertEquals(progress.state, { kind: "probe", sent: false });
+  });
+}
+
+Deno.test("the rejection of another probe than the current one is stale", () => {
+  const progress = probing({ match: 0, next: 20 });
+
+  const isCurrent = reject(progress, { index: 12, hint: 3 });
+
+  assertEquals(isCurrent, false);
+  assertEquals(progress.next, 20);
+  assertEquals(progress.state, { kind: "probe", sent: true });
+});
+
+Deno.test("a rejection is stale while a snapshot is being sent", () => {
+  const progress = newFollower({ next: 6 });
+  const configuration = { members: [] };
+  const snapshot = { index: 9, term: 1, configuration, configurationIndex: 1, sizeBytes: 1 };
+  progress.state = { kind: "snapshot", snapshot, offset: 0, waiting: true, isUnreadable: false, sentAtMs: 0 };
+
+  assertEquals(reject(progress, { index: 5, hint: 0 }), false);
+});
+
+Deno.test("a follower that has lost acknowledged entries is sent them again", () => {
+  const progress = newFollower({ next: 1 });
   recordAck(progress, 40);
   becomeProbe(progress);
 
-  assert(recordRejection(progress, 40, 10));
-  assertEquals([progress.match, progress.next], [0, 11]);
+  const isCurrent = reject(progress, { index: 40, hint: 10 });
+
+  assertEquals(isCurrent, true);
+  assertEquals(progress.match, 0);
+  assertEquals(progress.next, 11);
+});
+
+Deno.test("freeOneInflight() frees the oldest append", () => {
+  const progress = replicating();
+
+  freeOneInflight(progress);
+
+  assertEquals(progress.inflight, [{ lastIndex: 10, bytes: 200 }]);
+  assertEquals(progress.inflightBytes, 200);
+});
+
+Deno.test("freeOneInflight() does nothing if no append is in flight", () => {
+  const progress = newFollower({ next: 6 });
+
+  freeOneInflight(progress);
+
+  assertEquals(progress.inflightBytes, 0);
+});
+
+Deno.test("becomeProbe() frees all appends", () => {
+  const progress = replicating();
+
+  becomeProbe(progress);
+
+  assertEquals(progress.inflight, []);
+  assertEquals(progress.inflightBytes, 0);
 });

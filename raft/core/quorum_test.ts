@@ -1,50 +1,74 @@
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { nextRandom } from "../../base/mod.ts";
 import { countVotes, majority, majorityValue } from "./quorum.ts";
 
-Deno.test("majority() is the smallest size at which any two sets overlap", () => {
+/** A voter's answer: granted, refused, or none yet. */
+type Vote = boolean | null;
+
+/** Every combination of answers from this many voters. */
+function allBallots(size: number): Vote[][] {
+  if (size === 0) return [[]];
+  return allBallots(size - 1).flatMap((ballot) => [true, false, null].map((vote) => [...ballot, vote]));
+}
+
+function naiveCount(ballot: readonly Vote[]): string {
+  const needed = Math.floor(ballot.length / 2) + 1;
+  const granted = ballot.filter((vote) => vote === true).length;
+  const outstanding = ballot.filter((vote) => vote === null).length;
+  if (granted >= needed) return "won";
+  return granted + outstanding >= needed ? "pending" : "lost";
+}
+
+/** Counts a ballot of the voters 1, 2, 3 and so on, together with any votes of non-members, by node ID. */
+function count(ballot: readonly Vote[], outsiders: ReadonlyMap<number, boolean> = new Map()): string {
+  const voters = ballot.map((_, i) => i + 1);
+  const votes = new Map(outsiders);
+  for (const [i, vote] of ballot.entries()) {
+    if (vote !== null) votes.set(i + 1, vote);
+  }
+  return countVotes(voters, votes);
+}
+
+const BALLOTS = [0, 1, 2, 3, 4, 5].flatMap(allBallots);
+
+Deno.test("majority() is the smallest number above half of the voters", () => {
   for (let voters = 1; voters <= 31; voters++) {
     const needed = majority(voters);
-    assertEquals([2 * needed > voters, 2 * (needed - 1) > voters], [true, false], `${voters} voters`);
+
+    assert(needed > voters / 2, `${needed} of ${voters} are too few`);
+    assert(needed - 1 <= voters / 2, `${needed} of ${voters} are too many`);
   }
 });
 
 Deno.test("majorityValue() is the highest value that a majority has reached", () => {
-  const random = { state: 1 };
+  const random = { state: 1 }; // A fixed seed.
+  const randomBelow = (limit: number): number => Math.floor(nextRandom(random) * limit);
+
   for (let run = 0; run < 2000; run++) {
-    const length = 1 + run % 7;
-    const values = Array.from({ length }, () => Math.floor(nextRandom(random) * 5));
-    const reached = (value: number): boolean => values.filter((each) => each >= value).length >= majority(length);
-    const expected = Math.max(...values.filter(reached));
+    // One to seven voters, with few distinct values, so that ties are common.
+    const values = Array.from({ length: 1 + run % 7 }, () => randomBelow(5));
+    const reachedByMajority = values.filter((value) => {
+      return values.filter((other) => other >= value).length >= majority(values.length);
+    });
 
-    assertEquals(majorityValue([...values]), expected, `of ${values}`);
+    assertEquals(majorityValue([...values]), Math.max(...reachedByMajority), `of ${values}`);
   }
+});
 
+Deno.test("majorityValue() is -Infinity without voters", () => {
   assertEquals(majorityValue([]), -Infinity);
 });
 
 Deno.test("countVotes() agrees with a naive count for every ballot of up to five voters", () => {
-  for (let size = 0; size <= 5; size++) {
-    const voters = Array.from({ length: size }, (_, i) => i + 1);
-    for (let ballot = 0; ballot < 3 ** size; ballot++) {
-      // Votes of non-members must be ignored.
-      const votes = new Map<number, boolean>([[99, true], [98, false]]);
-      let yes = 0;
-      let no = 0;
+  for (const ballot of BALLOTS) {
+    assertEquals(count(ballot), naiveCount(ballot), JSON.stringify(ballot));
+  }
+});
 
-      for (const voter of voters) {
-        // Each base-3 digit of the ballot is one voter: 0 has not voted, 1 yes, 2 no.
-        const cast = Math.floor(ballot / 3 ** (voter - 1)) % 3;
-        if (cast === 0) continue;
-        votes.set(voter, cast === 1);
-        if (cast === 1) yes++;
-        else no++;
-      }
-      const needed = Math.floor(size / 2) + 1;
-      const unlessWon = size - no < needed ? "lost" : "pending";
-      const expected = size > 0 && yes >= needed ? "won" : unlessWon;
+Deno.test("countVotes() ignores the votes of non-members", () => {
+  const outsiders = new Map([[99, true], [98, false]]);
 
-      assertEquals(countVotes(voters, votes), expected, `${size}: ${ballot}`);
-    }
+  for (const ballot of BALLOTS) {
+    assertEquals(count(ballot, outsiders), naiveCount(ballot), JSON.stringify(ballot));
   }
 });

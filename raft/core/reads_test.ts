@@ -1,5 +1,10 @@
-// Linearizable reads (ReadIndex), on Raft cores with a simulated network. A confirmed read returns the commit index,
-// which is 2 after an election: the configuration and the leader's no-op.
+// Tests linearizable reads (ReadIndex; Raft thesis, section 6.4). The leader confirms that it still leads with a
+// numbered round of heartbeats, and then answers with its commit index.
+//
+// The nodes run on a simulated network and clock. `elapse()` advances time and delivers messages. The election timeout
+// is 1,000 ms.
+//
+// `testMessage(from, to, term, body)` builds a message.
 
 import { assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
@@ -11,6 +16,7 @@ import {
   deliverOne,
   elapse,
   electNode,
+  healCluster,
   proposeAt,
   startCores,
   stepCore,
@@ -18,8 +24,20 @@ import {
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import { testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 
-function read(cluster: TestCluster, id: number, requestId: number): void {
-  stepCore(cluster, id, { kind: "read", requestId });
+/** The commit index after an election: the configuration and the leader's no-op. */
+const FIRST_COMMIT = 2;
+
+/** A cluster that node 1 has led for a few heartbeats. */
+function startWithLeader(members = "1 2 3"): TestCluster {
+  const cluster = startCores(members);
+  electNode(cluster, 1);
+  elapse(cluster, 200);
+  return cluster;
+}
+
+/** Starts reads at a node. Their messages are not delivered yet. */
+function read(cluster: TestCluster, id: number, { count } = { count: 1 }): void {
+  for (let requestId = 1; requestId <= count; requestId++) stepCore(cluster, id, { kind: "read", requestId });
 }
 
 /** The outcomes of the reads of a node: the index, or why there is none. */
@@ -27,99 +45,115 @@ function outcomes(cluster: TestCluster, id: number): (number | string)[] {
   return coreNode(cluster, id).reads.map((read) => read.kind === "ready" ? read.index : read.reason);
 }
 
+function currentRound(cluster: TestCluster): number {
+  return present(coreAt(cluster, 1).leader, "the leader's state").round;
+}
+
+function acknowledge(cluster: TestCluster, { from, round }: { from: number; round: number }): void {
+  deliverOne(cluster, testMessage(from, 1, coreAt(cluster, 1).term, { kind: "heartbeat_response", round }));
+}
+
 Deno.test("a new leader answers no read before the first commit of its term", () => {
   const cluster = startCores("1 2 3");
-
   cluster.lose = ({ kind }) => kind === "append_response";
   electNode(cluster, 1);
-  read(cluster, 1, 1);
+
+  read(cluster, 1);
   deliverAll(cluster);
   assertEquals(outcomes(cluster, 1), []);
 
-  cluster.lose = () => false;
+  healCluster(cluster);
   elapse(cluster, 300);
-  assertEquals(outcomes(cluster, 1), [2]);
+  assertEquals(outcomes(cluster, 1), [FIRST_COMMIT]);
 });
 
 Deno.test("a read waits for a quorum to acknowledge a heartbeat round that began after it", () => {
-  const cluster = startCores("1 2 3");
-  const { term } = electNode(cluster, 1);
-  elapse(cluster, 200);
+  const cluster = startWithLeader();
+  read(cluster, 1);
+  const round = currentRound(cluster);
 
-  cluster.lose = ({ kind }) => kind === "heartbeat_response";
-  read(cluster, 1, 1);
-  deliverAll(cluster);
-  const respond = (from: number, round: number): void => {
-    const body = { kind: "heartbeat_response", round } as const;
-    stepCore(cluster, 1, { kind: "message", message: testMessage(from, 1, term, body) });
-  };
-  const { round } = present(coreAt(cluster, 1).leader, "its term");
-  respond(2, round - 1);
-  respond(3, round - 1);
-  assertEquals(outcomes(cluster, 1), [], "answers to the round before");
-
-  respond(2, round);
-  assertEquals(outcomes(cluster, 1), [2]);
-});
-
-Deno.test("a read that arrives during a round waits for the next one", () => {
-  const cluster = startCores("1 2 3");
-  electNode(cluster, 1);
-  elapse(cluster, 200);
-
-  read(cluster, 1, 1);
-  read(cluster, 1, 2);
-  const rounds = (): (number | undefined)[] =>
-    cluster.wire.map((message) => message.kind === "heartbeat" && message.to === 2 ? message.round : undefined).filter((
-      round,
-    ) => round !== undefined);
-  assertEquals(rounds(), [2], "the second read starts no round yet");
-
-  deliverAll(cluster);
-  assertEquals(outcomes(cluster, 1), [2, 2]);
-});
-
-Deno.test("learners and non-members confirm no read", () => {
-  const cluster = startCores("1 2 3 4l 5l");
-  electNode(cluster, 1);
-  elapse(cluster, 200);
-
-  crash(cluster, 2);
-  crash(cluster, 3);
-  read(cluster, 1, 1);
-  elapse(cluster, 500);
+  acknowledge(cluster, { from: 2, round: round - 1 });
+  acknowledge(cluster, { from: 3, round: round - 1 });
   assertEquals(outcomes(cluster, 1), []);
 
-  elapse(cluster, 1000);
-  assertEquals(outcomes(cluster, 1), ["no_leader"], "after it stepped down");
+  acknowledge(cluster, { from: 2, round });
+  assertEquals(outcomes(cluster, 1), [FIRST_COMMIT]);
 });
 
-Deno.test("a follower's read gets the commit index from the leader, and from no other node", () => {
+Deno.test("a read that arrives during a round starts the next one only when that has ended", () => {
+  const cluster = startWithLeader();
+  const roundBefore = currentRound(cluster);
+
+  read(cluster, 1, { count: 2 });
+  const heartbeats = cluster.wire.filter((message) => message.kind === "heartbeat").filter(({ to }) => to === 2);
+  assertEquals(heartbeats.map(({ round }) => round), [roundBefore + 1]);
+
+  deliverAll(cluster);
+  assertEquals(outcomes(cluster, 1), [FIRST_COMMIT, FIRST_COMMIT]);
+});
+
+/** A leader that reaches only the learners 4 and 5. */
+function startWithoutQuorum(): TestCluster {
+  const cluster = startWithLeader("1 2 3 4l 5l");
+  crash(cluster, 2);
+  crash(cluster, 3);
+  return cluster;
+}
+
+Deno.test("learners confirm no read", () => {
+  const cluster = startWithoutQuorum();
+
+  read(cluster, 1);
+  elapse(cluster, 500);
+
+  assertEquals(outcomes(cluster, 1), []);
+});
+
+Deno.test("a pending read fails when the leader steps down", () => {
+  const cluster = startWithoutQuorum();
+
+  read(cluster, 1);
+  elapse(cluster, 1500);
+
+  assertEquals(outcomes(cluster, 1), ["no_leader"]);
+});
+
+Deno.test("a follower's read fails while there is no leader", () => {
   const cluster = startCores("1 2 3");
-  read(cluster, 2, 1);
-  assertEquals(outcomes(cluster, 2), ["no_leader"], "nobody leads");
 
-  electNode(cluster, 1);
-  elapse(cluster, 200);
-  proposeAt(cluster, 1, 5);
-  deliverAll(cluster);
-  read(cluster, 2, 2);
-  deliverAll(cluster);
-  assertEquals(outcomes(cluster, 2), ["no_leader", 7]);
+  read(cluster, 2);
 
-  // Node 2 asks node 3, which is not the leader.
-  const body = { kind: "read_index", requestId: 3 } as const;
-  deliverOne(cluster, testMessage(2, 3, 2, body));
+  assertEquals(outcomes(cluster, 2), ["no_leader"]);
+});
+
+Deno.test("a follower's read gets the leader's commit index", () => {
+  const cluster = startWithLeader();
+  const commandCount = 5;
+  proposeAt(cluster, 1, commandCount);
   deliverAll(cluster);
-  assertEquals(outcomes(cluster, 2), ["no_leader", 7, "no_leader"], "of a follower");
+
+  read(cluster, 2);
+  deliverAll(cluster);
+
+  assertEquals(outcomes(cluster, 2), [FIRST_COMMIT + commandCount]);
+});
+
+Deno.test("a follower refuses a read that another follower forwards to it", () => {
+  const cluster = startWithLeader();
+
+  deliverOne(cluster, testMessage(2, 3, coreAt(cluster, 2).term, { kind: "read_index", requestId: 3 }));
+  deliverAll(cluster);
+
+  assertEquals(outcomes(cluster, 2), ["no_leader"]);
 });
 
 Deno.test("reads beyond maxPendingReads are rejected as busy", () => {
   const cluster = startCores("1 2 3", { maxPendingReads: 2 });
-
+  // Nothing commits, so the reads stay pending.
   cluster.lose = ({ kind }) => kind === "append_response";
   electNode(cluster, 1);
-  for (let id = 1; id <= 3; id++) read(cluster, 1, id);
+
+  read(cluster, 1, { count: 3 });
 
   assertEquals(outcomes(cluster, 1), ["busy"]);
 });

@@ -1,8 +1,14 @@
-// Log replication, on Raft cores with a simulated network, disk and clock. A log is written as the terms of its
-// entries. Entry 1 is always the configuration, and a new leader appends a no-op.
+// Tests log replication (Raft paper, sections 5.3 and 5.4.2).
+//
+// The nodes run on a simulated network, disk and clock, and `elapse()` advances time and delivers messages. A log is
+// written as the terms of its entries. Entry 1 is always the configuration, of term 1, and a new leader appends a
+// no-op. A probe is an append by which the leader looks for the last entry that a follower shares with it.
+//
+// `testMessage(from, to, term, body)` builds a message. `proposeAt(cluster, id, count)` proposes commands at a node, by
+// default one. `testDisk(members, terms)` holds the configuration as entry 1, and then entries of those terms.
 
-import { assert, assertEquals, assertThrows } from "@std/assert";
-import { InvariantError } from "../../base/mod.ts";
+import { assert, assertEquals, assertGreater, assertThrows } from "@std/assert";
+import { InvariantError, present } from "../../base/mod.ts";
 import {
   coreAt,
   coreNode,
@@ -29,84 +35,152 @@ import {
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { latestConfiguration } from "./configuration.ts";
 import { lastIndex } from "./log.ts";
-import type { Message } from "./messages.ts";
 import { nextDeadlineMs } from "./timers.ts";
-import { COMMIT_NOTIFY_DELAY_MS, type Entry, type Term } from "./types.ts";
+import { COMMIT_NOTIFY_DELAY_MS, type CoreOptions, type Term } from "./types.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
 const INITIAL = testConfiguration("1 2 3");
 
-/** Member 1 whose log holds the initial entry and then entries of these terms. */
-function follower(terms: readonly Term[]): TestCluster {
+/** The commit index after an election: the configuration and the leader's no-op. */
+const FIRST_COMMIT = 2;
+
+/** A cluster in which node 1 has this log, of which only the configuration is committed. */
+function startFollowerWith([_configuration, ...terms]: readonly Term[]): TestCluster {
   return startCores(INITIAL, {}, { 1: testDisk(INITIAL, terms) });
 }
 
-/** An append of leader 2 in term 9 to member 1. */
-function append([prevIndex, prevTerm]: readonly [number, Term], terms: readonly Term[], commit = 1): Message {
-  const entries: Entry[] = terms.map((term, i) => testEntry(prevIndex + 1 + i, term));
-  const kind = "append";
-  return testMessage(2, 1, 9, { kind, prevIndex, prevTerm, entries, commit });
+/** A cluster that node 1 has led for a few heartbeats. */
+function startWithLeader(options: Partial<CoreOptions> = {}, members = "1 2 3"): TestCluster {
+  const cluster = startCores(members, options);
+  electNode(cluster, 1);
+  elapse(cluster, 200);
+  return cluster;
 }
 
-/** The append responses so far: "ok 4" accepts up to index 4, and "no 7 hint 3@2" suggests index 3 of term 2. */
-function appendResponses(cluster: TestCluster): string[] {
-  const responses: string[] = [];
-  for (const message of cluster.sent) {
-    if (message.kind !== "append_response") continue;
-    const { ok, index, hintIndex, hintTerm } = message;
-    responses.push(ok ? `ok ${index}` : `no ${index} hint ${hintIndex}@${hintTerm}`);
-  }
-  return responses;
+interface Append {
+  readonly prevIndex: number;
+  readonly prevTerm: Term;
+  readonly terms: readonly Term[];
+  readonly commit?: number;
 }
 
-Deno.test("a follower appends matching entries, truncates conflicts, and returns a hint", () => {
-  const table: [
-    name: string,
-    initialTerms: Term[],
-    request: Message,
-    response: string,
-    terms: Term[],
-    commit: number,
-  ][] = [
-    ["the next entry", [2, 2], append([3, 2], [9]), "ok 4", [1, 2, 2, 9], 1],
-    ["nothing new", [2, 2], append([3, 2], []), "ok 3", [1, 2, 2], 1],
-    ["a duplicate entry", [2, 2], append([1, 1], [2]), "ok 2", [1, 2, 2], 1],
-    ["a conflicting entry", [2, 2], append([1, 1], [3]), "ok 2", [1, 3], 1],
-    ["a partly known batch", [2, 2], append([1, 1], [2, 3, 4]), "ok 4", [1, 2, 3, 4], 1],
-    ["a gap", [2, 2], append([7, 3], [9]), "no 7 hint 3@2", [1, 2, 2], 1],
-    ["a conflicting previous entry", [2, 5, 5], append([4, 3], [9]), "no 4 hint 2@2", [1, 2, 5, 5], 1],
-    ["commit beyond the message", [2, 2], append([1, 1], [2], 9), "ok 2", [1, 2, 2], 2],
-    ["commit within the message", [], append([1, 1], [2, 2], 2), "ok 3", [1, 2, 2], 2],
-  ];
-  for (const [name, initialTerms, request, response, terms, commit] of table) {
-    const cluster = follower(initialTerms);
-    deliverOne(cluster, request);
-    const { core } = coreNode(cluster, 1);
-    assertEquals([appendResponses(cluster), termsOf(core), core.commit], [[response], terms, commit], name);
-  }
-});
+/** Sends node 1 entries of these terms from node 2, the leader of term 9. */
+function append(cluster: TestCluster, { prevIndex, prevTerm, terms, commit = 1 }: Append): void {
+  const entries = terms.map((term, i) => testEntry(prevIndex + 1 + i, term));
+  deliverOne(cluster, testMessage(2, 1, 9, { kind: "append", prevIndex, prevTerm, entries, commit }));
+}
+
+/** The responses to appends so far. A rejection hints at the last entry that may match. */
+function responses(cluster: TestCluster): string[] {
+  return cluster.sent.filter((message) => message.kind === "append_response").map((
+    { ok, index, hintIndex, hintTerm },
+  ) => ok ? `ok ${index}` : `rejected ${index}, try ${hintIndex} of term ${hintTerm}`);
+}
+
+function appendCountTo(cluster: TestCluster, id: number): number {
+  return cluster.sent.filter(({ to, kind }) => to === id && kind === "append").length;
+}
+
+function assertAllCommitted(cluster: TestCluster, index: number): void {
+  for (const id of [1, 2, 3]) assertEquals(coreAt(cluster, id).commit, index, `node ${id}`);
+}
+
+const FOLLOWER_CASES = [
+  {
+    name: "appends the next entry",
+    log: [1, 2, 2],
+    request: { prevIndex: 3, prevTerm: 2, terms: [9] },
+    expected: { response: "ok 4", log: [1, 2, 2, 9], commit: 1 },
+  },
+  {
+    name: "acknowledges an empty append",
+    log: [1, 2, 2],
+    request: { prevIndex: 3, prevTerm: 2, terms: [] },
+    expected: { response: "ok 3", log: [1, 2, 2], commit: 1 },
+  },
+  {
+    name: "keeps the entries after one that it already has",
+    log: [1, 2, 2],
+    request: { prevIndex: 1, prevTerm: 1, terms: [2] },
+    expected: { response: "ok 2", log: [1, 2, 2], commit: 1 },
+  },
+  {
+    name: "deletes a conflicting entry with all that follow it",
+    log: [1, 2, 2],
+    request: { prevIndex: 1, prevTerm: 1, terms: [3] },
+    expected: { response: "ok 2", log: [1, 3], commit: 1 },
+  },
+  {
+    name: "finds a conflict in the middle of an append",
+    log: [1, 2, 2],
+    request: { prevIndex: 1, prevTerm: 1, terms: [2, 3, 4] },
+    expected: { response: "ok 4", log: [1, 2, 3, 4], commit: 1 },
+  },
+  {
+    name: "rejects an append that would leave a gap, hinting at its last entry",
+    log: [1, 2, 2],
+    request: { prevIndex: 7, prevTerm: 3, terms: [9] },
+    expected: { response: "rejected 7, try 3 of term 2", log: [1, 2, 2], commit: 1 },
+  },
+  {
+    name: "rejects an append after a conflicting entry, hinting past the whole term",
+    log: [1, 2, 5, 5],
+    request: { prevIndex: 4, prevTerm: 3, terms: [9] },
+    expected: { response: "rejected 4, try 2 of term 2", log: [1, 2, 5, 5], commit: 1 },
+  },
+  {
+    name: "commits no further than the append has confirmed its log",
+    log: [1, 2, 2],
+    request: { prevIndex: 1, prevTerm: 1, terms: [2], commit: 9 },
+    expected: { response: "ok 2", log: [1, 2, 2], commit: 2 },
+  },
+  {
+    name: "commits no further than the leader has",
+    log: [1],
+    request: { prevIndex: 1, prevTerm: 1, terms: [2, 2], commit: 2 },
+    expected: { response: "ok 3", log: [1, 2, 2], commit: 2 },
+  },
+];
+
+for (const { name, log, request, expected } of FOLLOWER_CASES) {
+  Deno.test(`a follower ${name}`, () => {
+    const cluster = startFollowerWith(log);
+
+    append(cluster, request);
+
+    assertEquals(responses(cluster), [expected.response]);
+    assertEquals(termsOf(coreAt(cluster, 1)), expected.log);
+    assertEquals(coreAt(cluster, 1).commit, expected.commit);
+  });
+}
 
 Deno.test("delayed and duplicate appends never truncate matching entries", () => {
-  const cluster = follower([]);
-  const first = append([1, 1], [9]);
-  const second = append([2, 9], [9, 9]);
-  for (const message of [first, second, first, second, append([1, 1], []), first]) {
-    deliverOne(cluster, message);
-    const length = message === first && appendResponses(cluster).length === 1 ? 2 : 4;
-    assertEquals(lastIndex(coreAt(cluster, 1).log), length);
+  const cluster = startFollowerWith([1]);
+  const { log } = coreAt(cluster, 1);
+  const empty = { prevIndex: 1, prevTerm: 1, terms: [] };
+  const first = { prevIndex: 1, prevTerm: 1, terms: [9] };
+  const second = { prevIndex: 2, prevTerm: 9, terms: [9, 9] };
+  append(cluster, first);
+  assertEquals(lastIndex(log), 2);
+
+  for (const request of [second, first, second, empty, first]) {
+    append(cluster, request);
+    assertEquals(lastIndex(log), 4);
   }
 });
 
 Deno.test("a committed entry can't be dropped", async (t) => {
-  const cluster = follower([2, 2]);
-  deliverOne(cluster, append([3, 2], [], 3));
+  const cluster = startFollowerWith([1, 2, 2]);
+  append(cluster, { prevIndex: 3, prevTerm: 2, terms: [], commit: 3 });
 
-  await assertWording(t, assertThrows(() => deliverOne(cluster, append([1, 1], [3])), InvariantError).message);
+  const error = assertThrows(() => append(cluster, { prevIndex: 1, prevTerm: 1, terms: [3] }), InvariantError);
+
+  await assertWording(t, error.message);
 });
 
 Deno.test("a heartbeat commits no more than the log holds", () => {
-  const cluster = follower([2]);
+  const cluster = startFollowerWith([1, 2]);
   const body = { kind: "heartbeat", commit: 99, round: 0 } as const;
 
   deliverOne(cluster, testMessage(2, 1, 9, body));
@@ -114,29 +188,59 @@ Deno.test("a heartbeat commits no more than the log holds", () => {
   assertEquals(coreAt(cluster, 1).commit, 2);
 });
 
+/** Node 1 has the log [1, 2, 2, 2]. It has committed three entries, and compacted the first two. */
+function startCompactedFollower(): TestCluster {
+  const disk = testDisk(INITIAL, [2, 2, 2]);
+  const compacted: TestDisk = {
+    ...disk,
+    hardState: { term: 2, votedFor: 0, commit: 3 },
+    entries: disk.entries.slice(2),
+    baseIndex: 2,
+    baseTerm: 2,
+  };
+  return startCores(INITIAL, {}, { 1: compacted });
+}
+
+Deno.test("a follower answers an append below its compacted log with its commit index", () => {
+  const cluster = startCompactedFollower();
+
+  append(cluster, { prevIndex: 1, prevTerm: 1, terms: [2, 2] });
+
+  assertEquals(responses(cluster), ["ok 3"]);
+});
+
+Deno.test("a follower accepts an append that follows its last compacted entry", () => {
+  const cluster = startCompactedFollower();
+
+  append(cluster, { prevIndex: 2, prevTerm: 2, terms: [2, 2] });
+
+  assertEquals(responses(cluster), ["ok 4"]);
+});
+
 Deno.test("a leader's heartbeat names no commit beyond what the member is known to hold", () => {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
-
   cluster.lose = ({ to, kind }) => to === 3 && kind === "append";
+
   proposeAt(cluster, 1, 5);
   deliverAll(cluster);
   elapse(cluster, 300);
-  for (const message of cluster.sent) {
-    if (message.kind === "heartbeat" && message.to === 3) assert(message.commit <= 2);
-  }
 
-  assertEquals(coreAt(cluster, 1).commit, 7);
+  const heartbeats = cluster.sent.filter((message) => message.kind === "heartbeat").filter(({ to }) => to === 3);
+  assertEquals(coreAt(cluster, 1).commit, FIRST_COMMIT + 5);
+  assert(heartbeats.length > 0);
+  for (const { commit } of heartbeats) assert(commit <= FIRST_COMMIT);
 });
 
-Deno.test("an older term's entry commits with one of the leader's own term only (figure 8)", () => {
+Deno.test("an older term's entry commits only with one of the leader's own term (Raft paper, figure 8)", () => {
   const disks = { 1: testDisk(INITIAL, [2]), 2: testDisk(INITIAL, [2]) };
   const cluster = startCores(INITIAL, { maxAppendEntries: 1 }, disks);
-
   crash(cluster, 3);
+  // Both live nodes have entry 2, of term 2. The new leader's no-op, entry 3, does not get through.
   cluster.lose = (message) => message.kind === "append" && message.entries.some(({ term }) => term > 2);
   const leader = electNode(cluster, 1);
   elapse(cluster, 300);
+
   const response = { kind: "append_response", ok: true, index: 2, hintIndex: 0, hintTerm: 0 } as const;
   deliverOne(cluster, testMessage(2, 1, leader.term, response));
   assertEquals(leader.leader?.progress.get(2)?.match, 2);
@@ -147,64 +251,86 @@ Deno.test("an older term's entry commits with one of the leader's own term only 
   assertEquals(leader.commit, 3);
 });
 
-Deno.test("a leader finds the divergence with one probe per term, not per entry", () => {
-  const long = (term: Term): Term[] => Array.from({ length: 300 }, () => term);
-  const table: [name: string, leaderTerms: Term[], followerTerms: Term[], maxProbes: number][] = [
-    ["the follower's tail is of an old term", [...long(3), ...long(5)], long(2), 4],
-    ["the follower is far behind", long(3), [], 3],
-    ["both have tails of their own", [...long(2), ...long(6)], [...long(2), ...long(4)], 4],
-    ["terms take turns", [2, 4, 6, 8, 10], [2, 3, 5, 7, 9], 7],
-  ];
-  for (const [name, leaderTerms, followerTerms, maxProbes] of table) {
-    const disks: Record<number, TestDisk> = { 1: testDisk(INITIAL, leaderTerms), 2: testDisk(INITIAL, followerTerms) };
-    const cluster = startCores(INITIAL, {}, disks);
+function manyOf(term: Term): Term[] {
+  return Array.from({ length: 300 }, () => term);
+}
 
+// The terms are those of the entries after the configuration.
+const DIVERGED_LOGS = [
+  { name: "has only entries of an old term", leader: [...manyOf(3), ...manyOf(5)], follower: manyOf(2), maxProbes: 4 },
+  { name: "is far behind", leader: manyOf(3), follower: [], maxProbes: 3 },
+  {
+    name: "shares only a prefix",
+    leader: [...manyOf(2), ...manyOf(6)],
+    follower: [...manyOf(2), ...manyOf(4)],
+    maxProbes: 4,
+  },
+  { name: "has other terms throughout", leader: [2, 4, 6, 8, 10], follower: [2, 3, 5, 7, 9], maxProbes: 7 },
+];
+
+for (const { name, leader, follower, maxProbes } of DIVERGED_LOGS) {
+  Deno.test(`a leader probes once per term, not per entry, to repair a log that ${name}`, () => {
+    const cluster = startCores(INITIAL, {}, { 1: testDisk(INITIAL, leader), 2: testDisk(INITIAL, follower) });
     crash(cluster, 3);
-    const leader = electNode(cluster, 1);
+
+    electNode(cluster, 1);
     elapse(cluster, 50);
-    assertEquals(termsOf(coreAt(cluster, 2)), termsOf(leader), name);
 
-    const rejected = appendResponses(cluster).filter((message) => message.startsWith("no"));
-    assert(rejected.length <= maxProbes, `${name}: ${rejected.length} probes`);
-  }
-});
+    const rejections = responses(cluster).filter((response) => response.startsWith("rejected"));
+    assertEquals(termsOf(coreAt(cluster, 2)), termsOf(coreAt(cluster, 1)));
+    assert(rejections.length <= maxProbes, `${rejections.length} probes`);
+  });
+}
 
-Deno.test("a leader sends no more appends than its in-flight limits allow", () => {
-  const table = [
-    { maxInflightMessages: 3, maxAppendEntries: 2, expected: 3 },
-    { maxInflightMessages: 99, maxAppendEntries: 1, maxInflightBytes: 100, expected: 4 },
-    { maxInflightMessages: 99, maxAppendEntries: 99, maxAppendBytes: 70, expected: 10 },
-  ];
-  for (const { expected, ...limits } of table) {
+// The leader has 20 commands to send. Two of their entries fit into 70 bytes, and the fourth reaches 100 bytes.
+const FLOW_LIMITS = [
+  { name: "maxInflightMessages", limits: { maxInflightMessages: 3, maxAppendEntries: 2 }, appends: 3 },
+  {
+    name: "maxInflightBytes",
+    limits: { maxInflightMessages: 99, maxAppendEntries: 1, maxInflightBytes: 100 },
+    appends: 4,
+  },
+  {
+    name: "maxAppendBytes",
+    limits: { maxInflightMessages: 99, maxAppendEntries: 99, maxAppendBytes: 70 },
+    appends: 10,
+  },
+];
+
+for (const { name, limits, appends } of FLOW_LIMITS) {
+  Deno.test(`a leader replicates a burst of commands within ${name}`, () => {
     const cluster = startCores("1 2 3", limits);
     electNode(cluster, 1);
+    const appendsBefore = appendCountTo(cluster, 2);
 
-    const before = appendsTo(cluster, 2);
     proposeAt(cluster, 1, 20);
-    assertEquals(appendsTo(cluster, 2) - before, expected);
+    assertEquals(appendCountTo(cluster, 2) - appendsBefore, appends);
 
     deliverAll(cluster);
     elapse(cluster, COMMIT_NOTIFY_DELAY_MS);
-    assertEquals(coreAt(cluster, 2).commit, 22);
-  }
-});
+    assertEquals(coreAt(cluster, 2).commit, FIRST_COMMIT + 20);
+  });
+}
 
-Deno.test("replication recovers from lost appends, responses and heartbeats without new proposals", () => {
-  for (const kind of ["append", "append_response", "heartbeat"]) {
-    const cluster = startCores("1 2 3", { maxInflightMessages: 2, maxAppendEntries: 1 });
-    electNode(cluster, 1);
-    elapse(cluster, 200);
-
+for (const kind of ["append", "append_response", "heartbeat"]) {
+  Deno.test(`replication recovers from lost ${kind} messages without new proposals`, () => {
+    const cluster = startWithLeader({ maxInflightMessages: 2, maxAppendEntries: 1 });
     cluster.lose = (message) => message.kind === kind;
     proposeAt(cluster, 1, 5);
     deliverAll(cluster);
+
     healCluster(cluster);
     elapse(cluster, 1500);
 
-    const commits = [1, 2, 3].map((id) => coreAt(cluster, id).commit);
-    assertEquals(commits, [7, 7, 7], `lost: ${kind}`);
-  }
-});
+    assertAllCommitted(cluster, FIRST_COMMIT + 5);
+  });
+}
+
+/** Reverses the messages in flight, and sends two of them twice. */
+function scrambleMessages({ wire }: TestCluster): void {
+  wire.reverse();
+  wire.push(...wire.slice(0, 2));
+}
 
 Deno.test("reordered and duplicated messages still commit every entry on every node", () => {
   const cluster = startCores("1 2 3", { maxAppendEntries: 1 });
@@ -212,118 +338,89 @@ Deno.test("reordered and duplicated messages still commit every entry on every n
 
   for (let round = 0; round < 20; round++) {
     proposeAt(cluster, 1, 3);
-    cluster.wire.reverse();
-    cluster.wire.push(...cluster.wire.slice(0, 2));
+    scrambleMessages(cluster);
     deliverAll(cluster);
   }
   elapse(cluster, 500);
 
-  const commits = [1, 2, 3].map((id) => coreAt(cluster, id).commit);
-  assertEquals(commits, [62, 62, 62]);
+  assertAllCommitted(cluster, FIRST_COMMIT + 20 * 3);
 });
 
-Deno.test("a deposed leader's tail is overwritten, and its bytes are no longer counted", () => {
-  const cluster = startCores("1 2 3", { maxUncommittedBytes: 1 << 20 });
-  electNode(cluster, 1);
-  elapse(cluster, 200);
-
+Deno.test("a deposed leader's uncommitted entries are discarded without a trace", () => {
+  const cluster = startWithLeader({ maxUncommittedBytes: 1 << 20 });
+  const count = 10;
+  const bytes = 1000;
   isolate(cluster, 1);
-  proposeAt(cluster, 1, 10, 1000);
+  proposeAt(cluster, 1, count, bytes);
+
   elapse(cluster, 3000);
   healCluster(cluster);
   elapse(cluster, 3000);
 
-  const leader = [1, 2, 3].map((id) => coreAt(cluster, id)).find((core) => core.role === "leader");
-  assertEquals(leader?.leader?.uncommittedBytes, 0);
-  assertEquals(termsOf(coreAt(cluster, 1)), leader && termsOf(leader));
+  const leader = present([1, 2, 3].map((id) => coreAt(cluster, id)).find(({ role }) => role === "leader"), "a leader");
+  assertEquals(termsOf(coreAt(cluster, 1)), termsOf(leader));
+  assertEquals(leader.leader?.uncommittedBytes, 0);
 });
 
-function appendsTo(cluster: TestCluster, id: number): number {
-  const appends = cluster.sent.filter(({ to, kind }) => to === id && kind === "append");
-  return appends.length;
-}
-
-Deno.test("a leader handles a slow follower's response after compacting the entries that it needs", () => {
-  const limits = { maxInflightMessages: 1, maxAppendEntries: 4 };
-  const cluster = startCores("1 2 3", limits);
-  const leader = electNode(cluster, 1);
-  elapse(cluster, 200);
-
+Deno.test("a follower catches up if its response arrives just as the leader compacts the entries that it needs", () => {
+  const cluster = startWithLeader({ maxInflightMessages: 1, maxAppendEntries: 4 });
+  const leader = coreAt(cluster, 1);
   cluster.lose = ({ to, kind }) => to === 2 && kind === "append";
   proposeAt(cluster, 1, 40);
   deliverAll(cluster);
   cluster.nowMs += 100;
   const { term, commit: index } = leader;
   const { index: configurationIndex, configuration } = latestConfiguration(leader.configurations);
-  const meta = { index, term, configuration, configurationIndex };
-  stepCore(cluster, 1, { kind: "snapshot_taken", snapshot: { ...meta, sizeBytes: 10 } }, {
-    kind: "message",
-    message: testMessage(2, 1, term, { kind: "heartbeat_response", round: 1 }),
-  });
-  cluster.lose = () => false;
+  const snapshot = { index, term, configuration, configurationIndex, sizeBytes: 10 };
+  const message = testMessage(2, 1, term, { kind: "heartbeat_response", round: 1 });
+
+  stepCore(cluster, 1, { kind: "snapshot_taken", snapshot }, { kind: "message", message });
+  healCluster(cluster);
   elapse(cluster, 1000);
 
   assertEquals(coreAt(cluster, 2).commit, leader.commit);
 });
 
-Deno.test("frequent reads do not repeat a probe that is still being written", () => {
-  const cluster = startCores("1 2 3");
-  electNode(cluster, 1);
-  elapse(cluster, 200);
+Deno.test("the heartbeats of frequent reads do not repeat a probe that the follower is still writing", () => {
+  const cluster = startWithLeader();
   coreNode(cluster, 2).autoPersist = false;
-
+  // `peer_gone`, the report of a broken connection, makes the leader probe node 2.
   const proposals = [{ id: 1, kind: "command" as const, data: new Uint8Array() }];
   stepCore(cluster, 1, { kind: "peer_gone", peer: 2 }, { kind: "propose", proposals });
   deliverAll(cluster);
-  const before = appendsTo(cluster, 2);
+  const appendsBefore = appendCountTo(cluster, 2);
+
   for (let requestId = 1; requestId <= 20; requestId++) {
     stepCore(cluster, 1, { kind: "read", requestId });
     deliverAll(cluster);
   }
 
-  assertEquals(appendsTo(cluster, 2) - before <= 1, true);
+  assert(appendCountTo(cluster, 2) <= appendsBefore + 1);
 });
 
 Deno.test("learners do not count toward the commit quorum", () => {
-  const cluster = startCores("1 2 3 4l 5l 6l");
-  const leader = electNode(cluster, 1);
-  elapse(cluster, 200);
-
+  const cluster = startWithLeader({}, "1 2 3 4l 5l 6l"); // Nodes 4 to 6 are learners.
+  const leader = coreAt(cluster, 1);
   crash(cluster, 2);
   crash(cluster, 3);
+
   proposeAt(cluster, 1);
   elapse(cluster, 200);
 
-  assertEquals([leader.commit, leader.leader?.progress.get(4)?.match], [2, 3]);
+  assertEquals(leader.leader?.progress.get(4)?.match, FIRST_COMMIT + 1);
+  assertEquals(leader.commit, FIRST_COMMIT);
 });
 
-Deno.test("a follower answers an append below its compacted log with its commit index", () => {
-  const disk = testDisk(INITIAL, [2, 2, 2]);
-  const compacted: TestDisk = {
-    ...disk,
-    hardState: { term: 2, votedFor: 0, commit: 3 },
-    entries: disk.entries.slice(2),
-    baseIndex: 2,
-    baseTerm: 2,
-  };
-  const cluster = startCores(INITIAL, {}, { 1: compacted });
-
-  deliverOne(cluster, append([1, 1], [2, 2]));
-  assertEquals(appendResponses(cluster), ["ok 3"]);
-
-  deliverOne(cluster, append([2, 2], [2, 2]));
-  assertEquals(appendResponses(cluster), ["ok 3", "ok 4"]);
-});
-
-Deno.test("a leader does not spin when a follower dies while a batch for it is gathering", () => {
+Deno.test("a leader keeps no overdue timer for a follower that exits while its next append is being batched", () => {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
+  // The second command waits to be batched, because the first is still in flight.
+  proposeAt(cluster, 1);
+  proposeAt(cluster, 1);
 
-  proposeAt(cluster, 1);
-  proposeAt(cluster, 1);
   isolate(cluster, 3);
   stepCore(cluster, 1, { kind: "peer_gone", peer: 3 });
   elapse(cluster, 50);
 
-  assert(nextDeadlineMs(coreAt(cluster, 1)) > cluster.nowMs);
+  assertGreater(nextDeadlineMs(coreAt(cluster, 1)), cluster.nowMs);
 });
