@@ -10,6 +10,9 @@ const assertWording = wordingOf(import.meta.url);
 
 const PROGRAM = join(import.meta.dirname ?? ".", "..", "main.ts");
 
+const ESCAPE = "\x1b";
+const BOLD = `${ESCAPE}[1m`;
+
 interface ProcessResult {
   readonly code: number;
   readonly out: string;
@@ -27,26 +30,51 @@ async function pgraft(args: readonly string[], env: Readonly<Record<string, stri
   return { code, out: decoder.decode(stdout), err: decoder.decode(stderr) };
 }
 
+/** Starts `pgraft ctl node list --watch`, which prints a line of JSON every 50 ms until it is stopped. */
+function startWatching(api: string): Deno.ChildProcess {
+  return new Deno.Command(Deno.execPath(), {
+    args: ["run", "-A", PROGRAM, "ctl", "node", "list", "-w0.05"],
+    env: { PGRAFT_API: api },
+    stdin: "null",
+    stdout: "piped",
+    stderr: "piped",
+  }).spawn();
+}
+
+/** Reads the first line of a process's output, and leaves the pipe open. */
+async function readFirstLine(child: Deno.ChildProcess): Promise<string> {
+  let text = "";
+  for await (const chunk of child.stdout.values({ preventCancel: true })) {
+    text += new TextDecoder().decode(chunk);
+    if (text.includes("\n")) break;
+  }
+  return text.split("\n")[0] ?? "";
+}
+
 Deno.test("pgraft --version prints the versions of pgraft and Deno, and the platform", async () => {
   const { code, out, err } = await pgraft(["--version"]);
 
-  assertEquals([code, err], [0, ""]);
+  assertEquals(code, 0);
+  assertEquals(err, "");
   assertMatch(out, /^pgraft \S+ \(deno \d+\.\d+\.\d+, \w+ \w+\)\n$/);
   assertStringIncludes(out, manifest.version);
 });
 
-Deno.test("pgraft exits 2 for an unknown command and names the nearest", async (t) => {
+Deno.test("pgraft rejects a misspelled command with a suggestion and exit code 2", async (t) => {
   const { code, out, err } = await pgraft(["sevre"]);
 
-  assertEquals([code, out], [2, ""]);
+  assertEquals(code, 2);
+  assertEquals(out, "");
   await assertWording(t, err);
 });
 
-Deno.test("pgraft ctl reaches a node from a process of its own", async () => {
+Deno.test("pgraft ctl queries the node in PGRAFT_API", async () => {
   await using node = startFakeNode(() => Response.json({ value: "v" }));
+
   const { code, out } = await pgraft(["ctl", "kv", "get", "k"], { PGRAFT_API: node.api });
 
-  assertEquals([code, out], [0, "v"]);
+  assertEquals(code, 0);
+  assertEquals(out, "v");
 });
 
 Deno.test("pgraft ctl exits 1 when no node is listening", async () => {
@@ -57,8 +85,8 @@ Deno.test("pgraft ctl exits 1 when no node is listening", async () => {
 
 const hasScript = await Deno.stat("/usr/bin/script").then(() => true, () => false);
 
-/** Runs the program on a terminal. */
-async function onTerminal(env: Readonly<Record<string, string>>): Promise<string> {
+/** Returns the help that `pgraft ctl` prints on a terminal, which script(1) provides. */
+async function helpOnTerminal(env: Readonly<Record<string, string>> = {}): Promise<string> {
   const { stdout } = await new Deno.Command("/usr/bin/script", {
     args: ["-qec", `"${Deno.execPath()}" run -A "${PROGRAM}" ctl`, "/dev/null"],
     env: { TERM: "xterm", NO_COLOR: "", ...env },
@@ -67,57 +95,48 @@ async function onTerminal(env: Readonly<Record<string, string>>): Promise<string
   return new TextDecoder().decode(stdout);
 }
 
-Deno.test({
-  name: "pgraft uses colors on a terminal, except with NO_COLOR or TERM=dumb",
-  ignore: !hasScript,
-  fn: async () => {
-    assertStringIncludes(await onTerminal({}), `\x1b[1m${COMMAND_LINE.usageHeading}`);
-    assertEquals((await onTerminal({ NO_COLOR: "1" })).includes("\x1b"), false);
-    assertEquals((await onTerminal({ TERM: "dumb" })).includes("\x1b"), false);
-  },
+Deno.test("pgraft uses colors on a terminal", { ignore: !hasScript }, async () => {
+  assertStringIncludes(await helpOnTerminal(), `${BOLD}${COMMAND_LINE.usageHeading}`);
+});
+
+Deno.test("pgraft uses no colors with NO_COLOR", { ignore: !hasScript }, async () => {
+  const help = await helpOnTerminal({ NO_COLOR: "1" });
+
+  assertEquals(help.includes(ESCAPE), false);
+});
+
+Deno.test("pgraft uses no colors with TERM=dumb", { ignore: !hasScript }, async () => {
+  const help = await helpOnTerminal({ TERM: "dumb" });
+
+  assertEquals(help.includes(ESCAPE), false);
 });
 
 Deno.test("pgraft uses no colors in a pipe", async () => {
   const { out } = await pgraft(["ctl"], { TERM: "xterm" });
 
-  assertEquals(out.includes("\x1b"), false);
+  assertEquals(out.includes(ESCAPE), false);
 });
 
 Deno.test("pgraft exits 130 on Ctrl-C", async () => {
   await using node = startFakeNode(() => Response.json({ nodes: [] }));
-  const child = new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", PROGRAM, "ctl", "node", "list", "-w0.05"],
-    env: { PGRAFT_API: node.api },
-    stdin: "null",
-    stdout: "piped",
-  }).spawn();
-  let text = "";
-  let isInterrupted = false;
-  for await (const chunk of child.stdout) {
-    text += new TextDecoder().decode(chunk);
-    // The first line of output shows that the signal handler is installed.
-    if (!isInterrupted && text.includes("\n")) {
-      isInterrupted = true;
-      child.kill("SIGINT");
-    }
-  }
-  const { code } = await child.status;
+  const child = startWatching(node.api);
+  // The first line of output shows that the signal handler is installed.
+  const firstLine = await readFirstLine(child);
 
+  child.kill("SIGINT");
+  const { code } = await child.output();
+
+  assertEquals(JSON.parse(firstLine).nodes, []);
   assertEquals(code, 130);
-  assertEquals(JSON.parse(text.split("\n")[0] ?? "").nodes, []);
 });
 
-Deno.test("pgraft exits 141, as for SIGPIPE, when its output pipe is closed", async () => {
+Deno.test("pgraft exits 141 without a message, as for SIGPIPE, when its output pipe is closed", async () => {
   await using node = startFakeNode(() => Response.json({ nodes: [] }));
-  const child = new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", PROGRAM, "ctl", "node", "list", "-w0.05"],
-    env: { PGRAFT_API: node.api },
-    stdin: "null",
-    stdout: "piped",
-    stderr: "piped",
-  }).spawn();
+  const child = startWatching(node.api);
+
   await child.stdout.cancel();
   const { code, stderr } = await child.output();
 
-  assertEquals([code, new TextDecoder().decode(stderr)], [141, ""]);
+  assertEquals(code, 141);
+  assertEquals(new TextDecoder().decode(stderr), "");
 });

@@ -1,3 +1,6 @@
+// Tests the hints for users who are used to patronictl, the command line of Patroni. `assertWording()` compares a
+// message with its snapshot.
+
 import { assert, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../tests/wording/mod.ts";
 import { buildCommandTree } from "./commands.ts";
@@ -5,6 +8,7 @@ import { parseCommandLine } from "./framework/parse.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+/** Arguments in patronictl's style, and the pgraft command, option or argument that the error must name. */
 const REPLACEMENTS = {
   "list": "pgraft ctl status",
   "topology": "pgraft ctl replication status",
@@ -29,16 +33,12 @@ const REPLACEMENTS = {
   "config edit --pg work_mem=8MB": "pgraft ctl config set",
 };
 
-Deno.test("a command or option of patronictl fails with pgraft's name for it", async (t) => {
-  const root = buildCommandTree();
-  const messages: Record<string, string> = {};
+for (const [line, replacement] of Object.entries(REPLACEMENTS)) {
+  Deno.test(`patronictl's "${line}" fails with pgraft's name for it`, async (t) => {
+    const parsed = parseCommandLine(buildCommandTree(), ["ctl", ...line.split(" ")], {});
 
-  for (const [line, replacement] of Object.entries(REPLACEMENTS)) {
-    const parsed = parseCommandLine(root, ["ctl", ...line.split(" ")], {});
-    assert(parsed.kind === "usage_error", line);
+    assert(parsed.kind === "usage_error");
     assertStringIncludes(parsed.message, replacement);
-    messages[line] = parsed.message;
-  }
-
-  await assertWording(t, messages);
-});
+    await assertWording(t, parsed.message);
+  });
+}

@@ -1,15 +1,15 @@
-// Compatibility with ramctrl, whose commands and exit codes `pgraft ctl --ramctrl` keeps, and the suggestions for
-// commands of other tools.
+// Tests `pgraft ctl --ramctrl`, which keeps the commands and exit codes of ramctrl, the command line of the failover
+// manager RAM. Also tests what `pgraft ctl` suggests for an unknown command, such as one of another tool.
 
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../tests/kits/base/ports.ts";
-import { type CliResult, fakeProblem, type FakeResponder, runMain, startFakeNode } from "../tests/kits/cli/cli_kit.ts";
+import { type CliResult, fakeProblem, runMain, startFakeNode } from "../tests/kits/cli/cli_kit.ts";
 import { COMMAND_LINE } from "../tests/wording/patterns/command_line.ts";
 import { buildCommandTree } from "./commands.ts";
 import { parseCommandLine } from "./framework/parse.ts";
 import { FOREIGN_COMMANDS } from "./framework/suggestions.ts";
 
-/** ramctrl's subcommands, by command group. */
+/** ramctrl's subcommands, by command group. The group "" is the top level. */
 const RAMCTRL_COMMANDS = {
   "": "status health leader add-node remove-node promote demote failover switchover enable-maintenance " +
     "disable-maintenance replication-status list-nodes logs metrics watch start stop restart version help " +
@@ -33,105 +33,159 @@ function ramctrl(line: string, api = `127.0.0.1:${freePort()}`): Promise<CliResu
   return runMain(["ctl", "--ramctrl", ...line.trim().split(" ")], { env: { RAMCTRL_API_URL: `http://${api}` } });
 }
 
+/** The command after "did you mean" in an error message. */
 function suggestionIn(message: string): string | undefined {
   return COMMAND_LINE.suggestion.exec(message)?.[1];
 }
 
 Deno.test("every ramctrl command has a help text", async () => {
+  const noApi = "";
+
   for (const [group, names] of Object.entries(RAMCTRL_COMMANDS)) {
     for (const name of names.split(" ")) {
-      const { code, out, err } = await ramctrl(`${group} ${name} --help`, "");
+      const { code, out, err } = await ramctrl(`${group} ${name} --help`, noApi);
+
       assertEquals(code, 0, err);
       assertStringIncludes(out, COMMAND_LINE.usageHeading);
     }
   }
 });
 
-Deno.test("ramctrl exits 2 on a usage error, and prints nothing on standard output", async () => {
-  for (
-    const line of [
-      "nonsense",
-      "status --nonsense",
-      "-t 0 status",
-      "--dry-run failover pause",
-      "failover --dry-run status",
-      "wal-e list",
-    ]
-  ) {
+const USAGE_ERRORS = {
+  "an unknown command": "nonsense",
+  "an unknown option": "status --nonsense",
+  "a timeout of 0": "-t 0 status",
+  "an unsupported option before the command": "--dry-run failover pause",
+  "an unsupported option within the command": "failover --dry-run status",
+  "a command that pgraft does not have": "wal-e list",
+};
+
+for (const [mistake, line] of Object.entries(USAGE_ERRORS)) {
+  Deno.test(`ramctrl exits 2 without output for ${mistake}`, async () => {
     const { code, out } = await ramctrl(line);
-    assertEquals([code, out], [2, ""], line);
-  }
-});
+
+    assertEquals(code, 2);
+    assertEquals(out, "");
+  });
+}
 
 Deno.test("ramctrl exits 4 when no node is listening", async () => {
-  assertEquals((await ramctrl("-v -f -T health")).code, 4);
+  // ramctrl's global flags must not be mistaken for a usage error.
+  const { code } = await ramctrl("-v -f -T health");
+
+  assertEquals(code, 4);
 });
 
 Deno.test("ramctrl maps API errors to its own exit codes", async () => {
-  const cases: [code: number, respond: FakeResponder][] = [
-    [3, () => fakeProblem(404, "not_found")],
-    [5, () => fakeProblem(401, "unauthorized")],
-    [6, () => fakeProblem(504, "outcome_unknown")],
-    [1, () => fakeProblem(409, "conflict")],
-  ];
-  for (const [code, respond] of cases) {
-    await using node = startFakeNode(respond);
-    assertEquals((await ramctrl("raft promote 9", node.api)).code, code);
+  const errors = [
+    { status: 404, problem: "not_found", exitCode: 3 },
+    { status: 401, problem: "unauthorized", exitCode: 5 },
+    { status: 504, problem: "outcome_unknown", exitCode: 6 },
+    { status: 409, problem: "conflict", exitCode: 1 },
+  ] as const;
+
+  for (const { status, problem, exitCode } of errors) {
+    await using node = startFakeNode(() => fakeProblem(status, problem));
+
+    const { code } = await ramctrl("raft promote 9", node.api);
+
+    assertEquals(code, exitCode, problem);
   }
 });
 
 Deno.test("ramctrl status exits 7 without a quorum", async () => {
-  await using withoutQuorum = startFakeNode(() => Response.json({ has_quorum: false }));
-  assertEquals((await ramctrl("status", withoutQuorum.api)).code, 7);
+  await using node = startFakeNode(() => Response.json({ has_quorum: false }));
+
+  const { code } = await ramctrl("status", node.api);
+
+  assertEquals(code, 7);
 });
 
 Deno.test("ramctrl add-node sends the same request for positional and named arguments", async () => {
   await using node = startFakeNode(() => Response.json({}));
-  for (const rest of ["4 db4 7400", "--port 7400 --node-id 4 --address db4", "4 --host=db4 --port=7400"]) {
-    assertEquals((await ramctrl(`add-node ${rest}`, node.api)).code, 0);
+
+  for (const args of ["4 db4 7400", "--port 7400 --node-id 4 --address db4", "4 --host=db4 --port=7400"]) {
+    const { code } = await ramctrl(`add-node ${args}`, node.api);
+
+    assertEquals(code, 0);
     assertEquals(node.seen.at(-1)?.body, { id: 4, raft_address: "db4:7400" });
   }
 });
 
-Deno.test("ctl suggests pgraft's equivalent for another tool's command", async () => {
-  const root = buildCommandTree();
+const ROOT = buildCommandTree();
+type Command = typeof ROOT;
+
+Deno.test("ctl suggests an existing equivalent for another tool's command", async () => {
   for (const [word, equivalent] of FOREIGN_COMMANDS) {
-    assert(root.find(...equivalent.split(" ")), equivalent);
-    assertEquals(suggestionIn((await runMain(["ctl", word])).err), `pgraft ${equivalent}`, word);
+    const { err } = await runMain(["ctl", word]);
+
+    assertEquals(suggestionIn(err), `pgraft ${equivalent}`, word);
+    assert(ROOT.find(...equivalent.split(" ")), equivalent);
   }
-  assertEquals(suggestionIn((await runMain(["switchover"])).err), "pgraft ctl switchover");
 });
 
-Deno.test("ctl never suggests a destructive command for an unknown word", () => {
-  const root = buildCommandTree();
-  const nodes = root.list();
-  const destructiveWithoutPrompt = "stop,rejoin,recover,restore,ctl failover pause,ctl kv delete,ctl kv compact," +
-    "ctl restart cancel,ctl switchover cancel," +
-    "ctl backup cancel,ctl token secret rotate,ctl node router drain,ctl metrics reset,ctl config rollback";
-  const destructive = new Set([
-    ...nodes.filter(({ options }) => options["yes"]),
-    ...destructiveWithoutPrompt.split(",").map((path) => root.find(...path.split(" "))),
-  ]);
-  const harmless = [...FOREIGN_COMMANDS.keys(), "drop", "stat", "restore", "remote", "select", "failovers"];
-  for (const group of nodes.filter(({ definition }) => !definition.run)) {
-    const path = group.definition.path.split(" ").filter(Boolean);
-    // A near miss of each name is the word that is most likely to suggest it.
-    const typos = [...group.children.keys(), ...group.aliases.keys()].map((name) => `${name}x`);
-    for (const word of [...harmless, ...typos]) {
-      const parsed = parseCommandLine(root, [...path, word], {});
-      const suggested = parsed.kind === "usage_error" && suggestionIn(parsed.message)?.split(" ");
+Deno.test("pgraft suggests a forgotten ctl", async () => {
+  const { err } = await runMain(["switchover"]);
 
-      // Adding a forgotten "ctl" is safe, because the user typed the command's own name.
-      if (!suggested || suggested.join(" ") === `pgraft ctl ${word}`) continue;
-      const target = suggested[0] === "pgraft" ? root.find(...suggested.slice(1)) : group.find(...suggested);
+  assertEquals(suggestionIn(err), "pgraft ctl switchover");
+});
 
-      assert(target && !destructive.has(target), `${path.join(" ")} ${word} suggests ${suggested.join(" ")}`);
+Deno.test("ctl suggests switchover for an obvious typo of it", () => {
+  const parsed = parseCommandLine(ROOT, ["ctl", "swichover"], {});
+
+  assert(parsed.kind === "usage_error");
+  assertEquals(suggestionIn(parsed.message), "switchover");
+});
+
+const DESTRUCTIVE_WITHOUT_PROMPT = [
+  "stop",
+  "rejoin",
+  "recover",
+  "restore",
+  "ctl failover pause",
+  "ctl kv delete",
+  "ctl kv compact",
+  "ctl restart cancel",
+  "ctl switchover cancel",
+  "ctl backup cancel",
+  "ctl token secret rotate",
+  "ctl node router drain",
+  "ctl metrics reset",
+  "ctl config rollback",
+].map((path) => ROOT.find(...path.split(" ")));
+
+function isDestructive(command: Command): boolean {
+  const asksForConfirmation = Boolean(command.options["yes"]);
+  return asksForConfirmation || DESTRUCTIVE_WITHOUT_PROMPT.includes(command);
+}
+
+/** Words that a user might type after a command group: plausible ones, and a near miss of each of its commands. */
+function unknownWordsFor(group: Command): string[] {
+  const typos = [...group.children.keys(), ...group.aliases.keys()].map((name) => `${name}x`);
+  return [...FOREIGN_COMMANDS.keys(), "drop", "stat", "restore", "remote", "select", "failovers", ...typos];
+}
+
+/** The command that is suggested in place of a word after a command group; null if there is none. */
+function commandSuggestedFor(group: Command, word: string): Command | null {
+  const groupWords = group.definition.path.split(" ").filter(Boolean);
+  const parsed = parseCommandLine(ROOT, [...groupWords, word], {});
+  const suggestion = parsed.kind === "usage_error" ? suggestionIn(parsed.message) : undefined;
+  // Adding a forgotten "ctl" replaces nothing: the user has typed the command's own name.
+  if (!suggestion || suggestion === `pgraft ctl ${word}`) return null;
+  const words = suggestion.split(" ");
+  const command = words[0] === "pgraft" ? ROOT.find(...words.slice(1)) : group.find(...words);
+  assert(command, `${suggestion} does not exist`);
+  return command;
+}
+
+Deno.test("a destructive command is never suggested for an unknown word", () => {
+  const groups = ROOT.list().filter(({ definition }) => !definition.run);
+
+  for (const group of groups) {
+    for (const word of unknownWordsFor(group)) {
+      const suggested = commandSuggestedFor(group, word);
+
+      if (suggested) assert(!isDestructive(suggested), `${word} suggests ${suggested.definition.path}`);
     }
   }
-});
-
-Deno.test("ctl still suggests switchover for an obvious typo of it", () => {
-  const typo = parseCommandLine(buildCommandTree(), ["ctl", "swichover"], {});
-  assert(typo.kind === "usage_error");
-  assertEquals(suggestionIn(typo.message), "switchover");
 });
