@@ -1,3 +1,5 @@
+// Tests the local replacement for `parseArgs()` of @std/cli. In its result, `_` lists the positional arguments.
+
 import { parseArgs, type ParseOptions } from "./mod.ts";
 import { assertEquals } from "@std/assert";
 
@@ -15,7 +17,7 @@ const cases: Case[] = [
     args: ["7", "0x10", "1.5e3", "1a"],
     want: { _: [7, 16, 1500, "1a"] },
   },
-  { name: "cuts a letter's attached value at a line break", args: ["-c=a\nb"], want: { c: "a", _: [] } },
+  { name: "cuts a short flag's attached value at a line break", args: ["-c=a\nb"], want: { c: "a", _: [] } },
   {
     name: "keeps positional arguments as strings if _ is a string option",
     args: ["7"],
@@ -118,8 +120,13 @@ const cases: Case[] = [
     want: { v: true, c: "file", _: [] },
   },
   { name: "reads a path attached to a short flag", args: ["-c/etc/x"], want: { c: "/etc/x", _: [] } },
-  { name: "gives a letter a lone hyphen", args: ["-f", "-"], options: { string: "f" }, want: { f: "-", _: [] } },
-  { name: "reads no flag after the dashes", args: ["a", "--", "--b", "7"], want: { _: ["a", "--b", "7"] } },
+  {
+    name: "gives a short flag a lone hyphen as its value",
+    args: ["-f", "-"],
+    options: { string: "f" },
+    want: { f: "-", _: [] },
+  },
+  { name: "reads no flag after --", args: ["a", "--", "--b", "7"], want: { _: ["a", "--b", "7"] } },
   {
     name: "returns the arguments after -- separately with the -- option",
     args: ["a", "--", "--b"],
@@ -146,18 +153,18 @@ for (const { name, args, options, want } of cases) {
   });
 }
 
-Deno.test("parseArgs() hands undeclared arguments to unknown() and drops what it refuses", () => {
-  const seen: unknown[][] = [];
-  const args = parseArgs(["--yes", "--oops=1", "stray", "-x"], {
-    boolean: ["yes"],
-    unknown: (...call) => {
-      seen.push(call);
-      return false;
-    },
-  });
+Deno.test("parseArgs() hands each undeclared argument to unknown(), with its key and value", () => {
+  const calls: unknown[][] = [];
+
+  parseArgs(["--yes", "--oops=1", "stray", "-x"], { boolean: ["yes"], unknown: (...call) => calls.push(call) });
+
+  assertEquals(calls, [["--oops=1", "oops", "1"], ["stray"], ["-x", "x", true]]);
+});
+
+Deno.test("parseArgs() drops the arguments that unknown() refuses", () => {
+  const args = parseArgs(["--yes", "--oops=1", "stray", "-x"], { boolean: ["yes"], unknown: () => false });
 
   assertEquals(args, { yes: true, _: [] });
-  assertEquals(seen, [["--oops=1", "oops", "1"], ["stray"], ["-x", "x", true]]);
 });
 
 Deno.test("parseArgs() treats a collected flag as declared", () => {
