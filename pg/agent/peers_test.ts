@@ -1,13 +1,18 @@
-// Tests what a node concludes from the reports of other agents. An agent is "silent" when its reports are overdue, and
-// "gone" when its process has exited. Node 1 is the primary.
+// Tests what a node concludes from the reports of the other agents, the pgraft processes beside each PostgreSQL server.
 //
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// An agent is "silent" when its reports are overdue, and "gone" when its process has exited. Either way it is "lost".
+// Reports are numbered by `sequence`, which starts again with each `boot` of the agent. Node 1 is the primary.
 
 import { assert, assertEquals } from "@std/assert";
+import { present } from "../../base/mod.ts";
 import { primaryReport } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import type { AgentReport } from "../policy/mod.ts";
 import { AgentReports } from "./peers.ts";
+
+const ELECTION_TIMEOUT_MS = 1000;
+/** Part of the report of a standby that streams from node 1. */
+const STREAMING = { epoch: 1, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 };
 
 /** The report of an agent whose PostgreSQL is stopped. */
 function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
@@ -33,191 +38,279 @@ function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
   };
 }
 
-/** Tracks reports on a manual clock with an election timeout of 1 s. `news()` counts the notifications. */
-function startTracking(): { clock: ManualClock; watch: AgentReports; news: () => number } {
+function startTracking(): { clock: ManualClock; reports: AgentReports } {
   const clock = manualClock();
-  let news = 0;
-  const reports = new AgentReports({ clock, electionTimeoutMs: 1000 });
-  reports.listeners.push(() => news += 1);
+  const reports = new AgentReports({ clock, electionTimeoutMs: ELECTION_TIMEOUT_MS });
   reports.start();
-  return { clock, watch: reports, news: () => news };
+  return { clock, reports };
 }
 
-Deno.test("an agent is silent after an election timeout without a report, and alive with the next (R7)", () => {
-  const { clock, watch: reports } = startTracking();
-  reports.record(report(2));
-  clock.pass(999);
+/** Records a report with the next sequence number of its node. Returns whether it has changed anything. */
+function recordNext(reports: AgentReports, next: AgentReport): boolean {
+  return reports.record({ ...next, sequence: (reports.report(next.id)?.sequence ?? 0) + 1 });
+}
 
+/** The report of node 2 as it streams from the primary, which last sent it something `silentMs` ago. */
+function standbyAt(lsn: number, { silentMs = 0 } = {}): AgentReport {
+  return report(2, { following: { ...STREAMING, silentMs }, position: { epoch: 1, lsn } });
+}
+
+/** The age of the last evidence that the primary can commit. */
+function sinceCommitMs(reports: AgentReports): number | undefined {
+  return reports.observations().get(1)?.sinceCommitMs;
+}
+
+Deno.test("an agent is silent after an election timeout without a report (R7)", () => {
+  const { clock, reports } = startTracking();
+  reports.record(report(2));
+
+  clock.pass(ELECTION_TIMEOUT_MS - 1);
   assertEquals(reports.observations().get(2)?.agent, "alive");
 
   clock.pass(1);
   assertEquals(reports.observations().get(2)?.agent, "silent");
   assert(reports.isLost(2));
+});
 
-  reports.record(report(2, { sequence: 2 }));
+Deno.test("a silent agent is alive again with its next report (R7)", () => {
+  const { clock, reports } = startTracking();
+  reports.record(report(2));
+  clock.pass(ELECTION_TIMEOUT_MS);
+
+  recordNext(reports, report(2));
+
   assertEquals(reports.observations().get(2)?.agent, "alive");
   assertEquals(reports.observations().get(2)?.silentMs, 0);
 });
 
-Deno.test("a process stays gone until its agent reports, even if another listens at its address (R7)", () => {
-  const { clock, watch: reports } = startTracking();
+const PROCESS_DOWN = false;
+const PROCESS_UP = true;
+
+Deno.test("an agent is gone as soon as its process is found to be down (R7)", () => {
+  const { reports } = startTracking();
   reports.record(report(2));
-  reports.presence(2, false);
+
+  reports.presence(2, PROCESS_DOWN);
 
   assertEquals(reports.observations().get(2)?.agent, "gone");
+});
 
+Deno.test("an agent stays gone until it reports, even if a process listens at its address (R7)", () => {
+  const { clock, reports } = startTracking();
+  reports.record(report(2));
+  reports.presence(2, PROCESS_DOWN);
   clock.pass(700);
-  reports.presence(2, true);
+
+  reports.presence(2, PROCESS_UP);
   clock.pass(100);
-  const seen = reports.observations().get(2);
+  const beforeReport = reports.observations().get(2);
+  reports.record(report(2, { boot: "restarted" }));
 
-  assertEquals([seen?.agent, seen?.silentMs, seen?.absentMs], ["gone", 800, 100]);
-
-  reports.record(report(2, { boot: "b" }));
+  assertEquals(beforeReport?.agent, "gone");
+  assertEquals(beforeReport?.silentMs, 700 + 100);
+  assertEquals(beforeReport?.absentMs, 100);
   assertEquals(reports.observations().get(2)?.agent, "alive");
 });
 
-Deno.test("a report that arrives out of order is ignored (R10)", () => {
-  const { clock, watch: reports, news } = startTracking();
-  reports.record(report(2, { sequence: 5, pledge: 3 }));
+Deno.test("a delayed or duplicated report is ignored (R10)", () => {
+  const { clock, reports } = startTracking();
+  let notifications = 0;
+  reports.listeners.push(() => notifications += 1);
+  const newest = report(2, { sequence: 5, state: "running" });
+  reports.record(newest);
   clock.pass(10);
 
-  for (const sequence of [4, 5]) reports.record(report(2, { sequence }));
+  reports.record(report(2, { sequence: 4 }));
+  reports.record(report(2, { sequence: 5 }));
 
-  assertEquals(reports.report(2)?.pledge, 3);
+  assertEquals(reports.report(2), newest);
   assertEquals(reports.observations().get(2)?.silentMs, 10);
-  assertEquals(news(), 1);
-
-  // A restarted agent begins a new sequence.
-  reports.record(report(2, { boot: "b", sequence: 1, pledge: 4 }));
-  assertEquals(reports.report(2)?.pledge, 4);
+  assertEquals(notifications, 1);
 });
 
-Deno.test("a member that has never reported is lost after an election timeout", () => {
-  const { clock, watch: reports } = startTracking();
+Deno.test("a restarted agent begins a new sequence of reports (R10)", () => {
+  const { reports } = startTracking();
+  reports.record(report(2, { sequence: 5 }));
+  const afterRestart = report(2, { boot: "restarted", sequence: 1 });
+
+  reports.record(afterRestart);
+
+  assertEquals(reports.report(2), afterRestart);
+});
+
+Deno.test("an agent that has never reported is lost after an election timeout", () => {
+  const { clock, reports } = startTracking();
   assert(!reports.isLost(9));
 
-  clock.pass(1000);
+  clock.pass(ELECTION_TIMEOUT_MS);
+
   assert(reports.isLost(9));
   assertEquals(reports.report(9), null);
 });
 
-Deno.test("an agent's silence counts from when this node became a member", () => {
+Deno.test("neither silence nor reports count before this node has started as a member", () => {
   const clock = manualClock();
-  const reports = new AgentReports({ clock, electionTimeoutMs: 1000 });
+  const reports = new AgentReports({ clock, electionTimeoutMs: ELECTION_TIMEOUT_MS });
+  // Asking about a node must not start its timeout.
   reports.isLost(2);
   reports.record(report(3));
-  clock.pass(5000);
+  clock.pass(5 * ELECTION_TIMEOUT_MS);
+
   reports.start();
 
-  assertEquals([reports.isLost(2), reports.report(3)], [false, null]);
+  assert(!reports.isLost(2));
+  assertEquals(reports.report(3), null);
 });
 
 Deno.test("CPU load on one node does not change the measured silence of another (R7)", () => {
-  const { clock, watch: reports } = startTracking();
+  const { clock, reports } = startTracking();
   reports.record(report(2));
   reports.record(report(3, { cpuWaitMs: 900 }));
-  clock.pass(1000);
 
-  assertEquals([reports.isLost(2), reports.observations().get(2)?.silentMs], [true, 1000]);
+  clock.pass(ELECTION_TIMEOUT_MS);
+
+  assert(reports.isLost(2));
+  assertEquals(reports.observations().get(2)?.silentMs, ELECTION_TIMEOUT_MS);
 });
 
 Deno.test("the position that a primary repeats while it answers no query does not make a standby current", () => {
-  const { clock, watch } = startTracking();
-  const { primary, position } = primaryReport();
-
-  assert(primary);
-
-  watch.record(report(1, { primary, position }));
-  watch.record(report(2, { position }));
+  const { clock, reports } = startTracking();
+  const { position } = primaryReport();
+  const primary = present(primaryReport().primary, "a primary");
+  reports.record(report(1, { primary, position }));
+  reports.record(report(2, { position }));
   clock.pass(60_000);
-  watch.record(report(1, { sequence: 2, primary: { ...primary, isUnresponsive: true }, position }));
 
-  assertEquals(watch.behindMs(2), 60_000);
+  recordNext(reports, report(1, { primary: { ...primary, isUnresponsive: true }, position }));
+
+  assertEquals(reports.behindMs(2), 60_000);
 });
 
-Deno.test("record() reports a change for anything but timings and the progress of a streaming standby", () => {
-  const { clock, watch } = startTracking();
-  let sequence = 0;
-  const isNews = (patch: Partial<AgentReport>): boolean => watch.record(report(2, { ...patch, sequence: ++sequence }));
-  const following = { epoch: 1, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 };
+Deno.test("the timings and the progress of a streaming standby are no change", () => {
+  const { reports } = startTracking();
+  reports.record(report(2, { following: STREAMING }));
 
-  assert(isNews({ following }));
-  assert(!isNews({ following: { ...following, silentMs: 9 }, replayLsn: 5 }));
-  assert(isNews({ following: { ...following, refused: true } }));
-  assert(isNews({ position: { epoch: 1, lsn: 5 } }));
-  assert(isNews({ position: { epoch: 1, lsn: 6 } }));
-  assert(!isNews({ position: { epoch: 1, lsn: 6 } }));
-
-  clock.pass(1000);
-  assert(isNews({ position: { epoch: 1, lsn: 6 } }), "it ends a silence");
+  assert(!recordNext(reports, report(2, { following: { ...STREAMING, silentMs: 9 }, replayLsn: 5 })));
 });
 
-Deno.test("only a new acknowledged probe of a primary that accepts logins is evidence of a commit", () => {
-  const { clock, watch } = startTracking();
-  let sequence = 0;
-  const ageAfter = (probeLsn: number, patch: Partial<AgentReport> = {}): number | undefined => {
+Deno.test("a first report, or a new state of the stream, is a change", () => {
+  const { reports } = startTracking();
+
+  assert(recordNext(reports, report(2, { following: STREAMING })));
+  assert(recordNext(reports, report(2, { following: { ...STREAMING, refused: true } })));
+});
+
+Deno.test("a new position of a node that does not stream is a change", () => {
+  const { reports } = startTracking();
+  reports.record(report(2, { following: STREAMING }));
+
+  assert(recordNext(reports, report(2, { position: { epoch: 1, lsn: 5 } })));
+  assert(recordNext(reports, report(2, { position: { epoch: 1, lsn: 6 } })));
+  assert(!recordNext(reports, report(2, { position: { epoch: 1, lsn: 6 } })));
+});
+
+Deno.test("a repeated report is a change if it ends a silence", () => {
+  const { clock, reports } = startTracking();
+  reports.record(report(2));
+  clock.pass(ELECTION_TIMEOUT_MS);
+
+  assert(recordNext(reports, report(2)));
+});
+
+// A probe is a test commit by the primary's agent, and `probeLsn` is the LSN of the last one that succeeded.
+const PROBE_REPORTS = [
+  { name: "a new probe is", next: primaryReport({ probeLsn: 20 }), ageMs: 0 },
+  { name: "a repeated probe is no", next: primaryReport({ probeLsn: 10 }), ageMs: 500 },
+  {
+    name: "a probe of a primary that refuses logins is no",
+    next: primaryReport({ probeLsn: 20 }, { loginsRefused: "58P01" }),
+    ageMs: 500,
+  },
+  {
+    name: "a restart of the primary's agent is no",
+    next: primaryReport({ probeLsn: 0 }, { boot: "restarted" }),
+    ageMs: 500,
+  },
+];
+
+for (const { name, next, ageMs } of PROBE_REPORTS) {
+  Deno.test(`${name} evidence of a commit`, () => {
+    const { clock, reports } = startTracking();
     clock.pass(500);
-    watch.record(primaryReport({ probeLsn }, { ...patch, sequence: ++sequence }));
-    return watch.observations().get(1)?.sinceCommitMs;
+    reports.record(primaryReport({ probeLsn: 10 }));
+    clock.pass(500);
+
+    recordNext(reports, next);
+
+    assertEquals(sinceCommitMs(reports), ageMs);
+  });
+}
+
+Deno.test("the first probe after a restart of the primary's agent is evidence of a commit", () => {
+  const { clock, reports } = startTracking();
+  reports.record(primaryReport({ probeLsn: 20 }));
+  recordNext(reports, primaryReport({ probeLsn: 0 }, { boot: "restarted" }));
+  clock.pass(500);
+
+  recordNext(reports, primaryReport({ probeLsn: 30 }, { boot: "restarted" }));
+
+  assertEquals(sinceCommitMs(reports), 0);
+});
+
+Deno.test("while the primary's agent is silent, a standby's stream is evidence of a commit only with new WAL", () => {
+  const { clock, reports } = startTracking();
+  reports.record(primaryReport());
+  const ageAfterSecond = (standby: AgentReport): number | undefined => {
+    clock.pass(1000);
+    recordNext(reports, standby);
+    return sinceCommitMs(reports);
   };
 
-  assertEquals(ageAfter(10), 0);
-  assertEquals(ageAfter(10), 500);
-  assertEquals(ageAfter(20, { loginsRefused: "58P01" }), 1000);
-  assertEquals(ageAfter(0, { boot: "restarted" }), 1500);
-  assertEquals(ageAfter(30), 0);
+  assertEquals(ageAfterSecond(standbyAt(100)), 1000);
+  assertEquals(ageAfterSecond(standbyAt(100)), 2000);
+  assertEquals(ageAfterSecond(standbyAt(200)), 0);
+  assertEquals(ageAfterSecond(standbyAt(200)), 1000);
 });
 
-Deno.test("without the primary's agent, new WAL on a standby is evidence of a commit, and an open stream is not", () => {
-  const { clock, watch } = startTracking();
-  watch.record(primaryReport());
-  const following = { epoch: 1, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 };
-  const ages = [100, 100, 200, 200].map((lsn, sequence) => {
-    clock.pass(1000);
-    watch.record(report(2, { sequence, following, position: { epoch: 1, lsn } }));
-    return watch.observations().get(1)?.sinceCommitMs;
+const FREEZE_MS = 20_000;
+const REPORT_INTERVAL_MS = 250;
+
+/** Node 2 reports these LSNs, one after each interval. */
+function reportProgress(clock: ManualClock, reports: AgentReports, lsns: readonly number[]): void {
+  for (const lsn of lsns) {
+    clock.pass(REPORT_INTERVAL_MS);
+    recordNext(reports, standbyAt(lsn));
+  }
+}
+
+/** Node 2 was frozen at LSN 100, and has just resumed. The primary's agent has been silent since the freeze began. */
+function resumeAfterFreeze(frozen: "node" | "WAL receiver"): ReturnType<typeof startTracking> {
+  const { clock, reports } = startTracking();
+  reports.record(primaryReport());
+  reports.record(standbyAt(100));
+  for (let silentMs = 5000; silentMs < FREEZE_MS; silentMs += 5000) {
+    clock.pass(5000);
+    if (frozen === "WAL receiver") recordNext(reports, standbyAt(100, { silentMs }));
+  }
+  clock.pass(5000);
+  recordNext(reports, standbyAt(100));
+  return { clock, reports };
+}
+
+for (const frozen of ["node", "WAL receiver"] as const) {
+  Deno.test(`the backlog that a frozen ${frozen} processes when it resumes is no evidence of a commit`, () => {
+    const { clock, reports } = resumeAfterFreeze(frozen);
+
+    reportProgress(clock, reports, [200, 300]);
+
+    assertEquals(sinceCommitMs(reports), FREEZE_MS + 2 * REPORT_INTERVAL_MS);
   });
 
-  assertEquals(ages, [1000, 2000, 0, 1000]);
-});
+  Deno.test(`WAL that still arrives two seconds after a frozen ${frozen} has resumed is evidence of a commit`, () => {
+    const { clock, reports } = resumeAfterFreeze(frozen);
 
-Deno.test("WAL that a frozen standby processes when it resumes is no evidence of a commit", () => {
-  const following = { epoch: 1, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 };
-  const cases = {
-    "the whole node was frozen": [],
-    "only its WAL receiver was": [5000, 10_000, 15_000],
-  };
+    reportProgress(clock, reports, [200, 300, 400, 401, 402, 403, 404, 405]);
 
-  for (const [name, silencesMs] of Object.entries(cases)) {
-    const { clock, watch } = startTracking();
-    let sequence = 0;
-    const record = (lsn: number, silentMs = 0): boolean =>
-      watch.record(
-        report(2, { sequence: ++sequence, following: { ...following, silentMs }, position: { epoch: 1, lsn } }),
-      );
-    watch.record(primaryReport());
-    record(100);
-
-    for (const silentMs of silencesMs) {
-      clock.pass(5000);
-      record(100, silentMs);
-    }
-
-    clock.pass(20_000 - 5000 * silencesMs.length);
-    // The backlog shows in more than one report.
-    for (const lsn of [100, 200, 300]) {
-      record(lsn);
-      clock.pass(250);
-    }
-
-    assertEquals(watch.observations().get(1)?.sinceCommitMs, 20_750, name);
-
-    for (let step = 0; step < 8; step++) {
-      clock.pass(250);
-      record(400 + step);
-    }
-
-    assertEquals(watch.observations().get(1)?.sinceCommitMs, 0, `${name}, and WAL keeps arriving`);
-  }
-});
+    assertEquals(sinceCommitMs(reports), 0);
+  });
+}

@@ -3,7 +3,9 @@ import type { Context } from "../core/context.ts";
 import { ClusterParameters } from "./parameters.ts";
 import type { ServerFiles } from "./server_files.ts";
 
-Deno.test("a configuration whose write failed halfway is reloaded once at the next try", async () => {
+/** A running server whose cluster has a new configuration. Only what `ClusterParameters` uses is stubbed. */
+function createServer(): { parameters: ClusterParameters; disk: { isFull: boolean }; reloads: () => number } {
+  const disk = { isFull: false };
   let reloads = 0;
   const context = {
     state: { configs: [{ version: 2, parameters: { work_mem: "8MB" } }] },
@@ -13,17 +15,23 @@ Deno.test("a configuration whose write failed halfway is reloaded once at the ne
     pg: { files: { configure: () => Promise.resolve(true) }, reload: () => Promise.resolve(reloads++) },
   };
 
-  // The first write fails. Later ones report no change, so only the failure can cause the reload.
-  const errors = [new Error("No space left on device")];
-  const files = { isWritten: true, write: () => errors.length ? Promise.reject(errors.pop()) : Promise.resolve(false) };
+  // A successful write reports no change, so only an earlier failure can cause a reload.
+  const write = (): Promise<boolean> =>
+    disk.isFull ? Promise.reject(new Error("No space left on device")) : Promise.resolve(false);
+  const files = { isWritten: true, write };
   const parameters = new ClusterParameters(context as unknown as Context, files as unknown as ServerFiles);
+  return { parameters, disk, reloads: () => reloads };
+}
 
+Deno.test("a configuration whose write failed halfway is reloaded once at the next try", async () => {
+  const { parameters, disk, reloads } = createServer();
+  disk.isFull = true;
   await assertRejects(() => parameters.reconcile(), Error, "No space");
+  disk.isFull = false;
 
   await parameters.reconcile();
-  assertEquals(reloads, 1);
+  assertEquals(reloads(), 1);
 
-  // Nothing is pending any more.
   await parameters.reconcile();
-  assertEquals(reloads, 1);
+  assertEquals(reloads(), 1);
 });

@@ -2,11 +2,21 @@ import { assertEquals } from "@std/assert";
 import type { Context } from "./context.ts";
 import { CpuWait } from "./cpu_wait.ts";
 
-Deno.test("CpuWait ignores a failed reading, and does not count the next total as a wait", () => {
-  // Cumulative waits, in which 0 is a failed reading. Only the last two are consecutive valid ones.
-  const totalsMs = [9000, 0, 9010, 9015];
-  const wait = new CpuWait({ nowMs: 0, machine: { cpuWaitMs: () => totalsMs.shift() ?? 0 } } as Context);
-  while (totalsMs.length > 0) wait.measureAgent();
+const FAILED_READING = 0;
 
-  assertEquals(wait.worstMs, 5);
+/** The longest wait for a CPU that is derived from these readings of the kernel's cumulative wait time. */
+function worstWaitAfter(totalsMs: readonly number[]): number {
+  const machine = { cpuWaitMs: () => 0 };
+  const wait = new CpuWait({ nowMs: 0, machine } as Context);
+  for (const totalMs of totalsMs) {
+    machine.cpuWaitMs = () => totalMs;
+    wait.measureAgent();
+  }
+  return wait.worstMs;
+}
+
+Deno.test("CpuWait measures a wait only between two consecutive valid readings", () => {
+  const worstMs = worstWaitAfter([9000, FAILED_READING, 9010, 9015]);
+
+  assertEquals(worstMs, 9015 - 9010);
 });

@@ -1,29 +1,27 @@
-// Tests the files in which an agent keeps its state across restarts. Pledges and incarnations are defined in the
-// glossary of docs/internals/rules.md.
+// Tests the files in which an agent, the pgraft process beside a PostgreSQL server, keeps its state across restarts.
+//
+// An epoch is the term of one primary. A pledge is a node's promise to follow no older epoch. An incarnation is the
+// random ID of a data directory.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertGreaterOrEqual } from "@std/assert";
 import { join } from "node:path";
+import { withTempDirectory } from "../../../tests/kits/base/directory.ts";
 import { EMPTY_DURABLE_STATE } from "../../policy/mod.ts";
 import { localMachine } from "./machine.ts";
 import { isManaged, loadDurableState, Store } from "./stores.ts";
 
-function open(directory: string): Promise<Store> {
+function openStore(directory: string): Promise<Store> {
   return Store.open(localMachine(directory));
 }
 
-async function withDirectory(run: (directory: string) => Promise<void>): Promise<void> {
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-agent-" });
-  try {
-    await run(directory);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
-}
-
-Deno.test("the agent's durable state is empty at first, and is read back as saved (R12)", async () => {
-  await withDirectory(async (directory) => {
+Deno.test("loadDurableState() returns the empty state for a new directory (R12)", () =>
+  withTempDirectory(async (directory) => {
     assertEquals(await loadDurableState(directory), EMPTY_DURABLE_STATE);
+  }));
 
+Deno.test("loadDurableState() returns the state as it was saved (R12)", () =>
+  withTempDirectory(async (directory) => {
+    const store = await openStore(directory);
     const saved = {
       ...EMPTY_DURABLE_STATE,
       pledge: 7,
@@ -32,35 +30,52 @@ Deno.test("the agent's durable state is empty at first, and is read back as save
       followed: 6,
       upstream: { id: 2, epoch: 6 },
     };
-    await (await open(directory)).update(saved);
+
+    await store.update(saved);
 
     assertEquals(await loadDurableState(directory), saved);
-  });
-});
+  }));
 
-Deno.test("isManaged() is true once an agent has pledged, bootstrapped or cloned in the directory", async () => {
-  const cases = [
-    [{}, false],
-    [{ pledge: 1 }, true],
-    [{ incarnation: 5 }, true],
-    [{ bootstrapAttempt: 1 }, true],
-  ] as const;
+const MANAGED_STATES = [
+  { name: "is false if the agent has saved nothing of substance", saved: {}, expected: false },
+  { name: "is true once the agent has pledged", saved: { pledge: 1 }, expected: true },
+  { name: "is true once the agent has a data directory", saved: { incarnation: 5 }, expected: true },
+  { name: "is true once the agent has begun to bootstrap", saved: { bootstrapAttempt: 1 }, expected: true },
+];
 
-  for (const [patch, expected] of cases) {
-    await withDirectory(async (directory) => {
-      await (await open(directory)).update(patch);
+for (const { name, saved, expected } of MANAGED_STATES) {
+  Deno.test(`isManaged() ${name}`, () =>
+    withTempDirectory(async (directory) => {
+      const store = await openStore(directory);
+
+      await store.update(saved);
+
       assertEquals(await isManaged(directory), expected);
-    });
-  }
-});
+    }));
+}
 
-Deno.test("a node keeps its replication password in a file that only its owner can read", async () => {
-  await withDirectory(async (directory) => {
-    const credentials = (await open(directory)).password;
-    assert(credentials.password.length >= 32 && !credentials.verifier.includes(credentials.password));
-    assertEquals((await open(directory)).password, credentials);
+Deno.test("a new store has a long replication password, which its verifier does not reveal", () =>
+  withTempDirectory(async (directory) => {
+    const { password, verifier } = (await openStore(directory)).password;
+
+    assertGreaterOrEqual(password.length, 32);
+    assert(!verifier.includes(password));
+  }));
+
+Deno.test("the replication password survives a restart", () =>
+  withTempDirectory(async (directory) => {
+    const before = await openStore(directory);
+
+    const after = await openStore(directory);
+
+    assertEquals(after.password, before.password);
+  }));
+
+Deno.test("only its owner can read the file with the replication password", () =>
+  withTempDirectory(async (directory) => {
+    await openStore(directory);
 
     const { mode } = await Deno.stat(join(directory, "replication.json"));
+
     assertEquals((mode ?? 0) & 0o777, 0o600);
-  });
-});
+  }));

@@ -1,17 +1,31 @@
 import { assertEquals } from "@std/assert";
 import { RecentPeak } from "./timing.ts";
 
-Deno.test("RecentPeak keeps a peak for ten seconds, then falls to the highest sample since", () => {
+const REMEMBERED_MS = 10_000;
+
+Deno.test("RecentPeak rises with a higher sample at once", () => {
   const peak = new RecentPeak();
-  const samples = [
-    { nowMs: 0, sampleMs: 300, expectedMs: 300 },
-    { nowMs: 500, sampleMs: 400, expectedMs: 400 },
-    { nowMs: 1000, sampleMs: 100, expectedMs: 400 },
-    { nowMs: 10_499, sampleMs: 0, expectedMs: 400 },
-    { nowMs: 10_500, sampleMs: 0, expectedMs: 100 },
-  ];
-  for (const { nowMs, sampleMs, expectedMs } of samples) {
-    peak.record(nowMs, sampleMs);
-    assertEquals(peak.worstMs, expectedMs, `at ${nowMs} ms`);
-  }
+  const startMs = 0;
+
+  peak.record(startMs, 300);
+  assertEquals(peak.worstMs, 300);
+
+  peak.record(startMs + 500, 400);
+  assertEquals(peak.worstMs, 400);
+});
+
+Deno.test("RecentPeak falls to the highest sample since its peak only after ten seconds", () => {
+  const peak = new RecentPeak();
+  const peakAtMs = 500;
+  peak.record(peakAtMs - 500, 300);
+  peak.record(peakAtMs, 400);
+
+  peak.record(peakAtMs + 500, 100);
+  assertEquals(peak.worstMs, 400);
+
+  peak.record(peakAtMs + REMEMBERED_MS - 1, 0);
+  assertEquals(peak.worstMs, 400);
+
+  peak.record(peakAtMs + REMEMBERED_MS, 0);
+  assertEquals(peak.worstMs, 100);
 });

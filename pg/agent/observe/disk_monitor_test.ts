@@ -1,3 +1,6 @@
+// Tests how inodes affect a node's view of its disk. `hasSpace` says whether a standby may take over from a primary
+// whose disk is full, for which it needs 128 free inodes.
+
 import { assertEquals } from "@std/assert";
 import type { FreeSpace } from "../../instance/mod.ts";
 import { isDiskFull } from "../../policy/mod.ts";
@@ -6,7 +9,7 @@ import { DiskMonitor } from "./disk_monitor.ts";
 
 const FREE_BYTES = 100 * 1024 ** 3;
 
-/** A monitor that has taken one sample. */
+/** A monitor that has taken one sample. Its stubbed context stops it at its first pause. */
 async function sampledMonitor(space: FreeSpace): Promise<DiskMonitor> {
   const stop = new AbortController();
   const ctx = {
@@ -27,16 +30,20 @@ Deno.test("a disk without inodes is full although it has free bytes", async () =
   assertEquals(isDiskFull(monitor.lowestFreeBytes), true);
 });
 
-Deno.test("a standby that is about to run out of inodes does not offer to replace a full primary", async () => {
-  const almostFull = await sampledMonitor({ freeBytes: FREE_BYTES, freeInodes: 100 });
-  const uncounted = await sampledMonitor({ freeBytes: FREE_BYTES });
+Deno.test("a disk that is about to run out of inodes is not full, but has no space for a takeover", async () => {
+  const monitor = await sampledMonitor({ freeBytes: FREE_BYTES, freeInodes: 100 });
 
-  assertEquals(isDiskFull(almostFull.latestFreeBytes), false);
-  assertEquals(almostFull.hasSpace, false);
-  assertEquals(uncounted.hasSpace, true);
+  assertEquals(isDiskFull(monitor.latestFreeBytes), false);
+  assertEquals(monitor.hasSpace, false);
 });
 
-Deno.test("a standby whose WAL disk was created with few inodes offers to replace a full primary", async () => {
+Deno.test("a disk that does not count its inodes has space for a takeover", async () => {
+  const monitor = await sampledMonitor({ freeBytes: FREE_BYTES });
+
+  assertEquals(monitor.hasSpace, true);
+});
+
+Deno.test("an empty disk that was created with few inodes has space for a takeover", async () => {
   // An empty ext4 of 1 GB with the usage type largefile.
   const monitor = await sampledMonitor({ freeBytes: 1024 ** 3, freeInodes: 1013 });
 

@@ -1,156 +1,198 @@
-// Tests how a node pings the other nodes' PostgreSQL ports, and which it reports as unreachable. The fake context
-// advances time by one round at each `pause()`.
+// Tests how a node pings the PostgreSQL ports of the other nodes, and which of them it reports as unreachable. It does
+// so once their pings have failed for 4 s. Node 1 is the primary.
 
 import { setImmediate } from "node:timers/promises";
 import { assertEquals } from "@std/assert";
-import { Scope, systemClock } from "../../../base/mod.ts";
-import { member, membersById, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { present, Scope, systemClock } from "../../../base/mod.ts";
+import { member, membersById, openState, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { primaryReport, report } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import { EMPTY_STATE } from "../../cluster/mod.ts";
 import type { AgentReport, NetworkReport } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import { Reachability } from "./reachability.ts";
 
-/** Whether node 1 reports node 2 after some checks. Each is node 2's state, and whether its port answers. */
-async function isReportedAfter(checks: readonly (readonly [string, boolean])[], extraMs = 0): Promise<boolean> {
+interface Scenario {
+  /** The node that pings. */
+  readonly localId: number;
+  readonly rounds: number;
+  readonly roundMs?: number;
+  /** The reports of the other nodes in a round. Rounds count from 1. */
+  readonly others: (round: number) => readonly AgentReport[];
+  readonly ping: (id: number, round: number, reachability: Reachability) => Promise<void>;
+  /** How much longer the node waits because it is short of CPU time. */
+  readonly extraMs?: number;
+  readonly isFailingOver?: boolean;
+}
+
+/** Runs rounds of pings in a stubbed context, and returns the node's report after each. */
+async function runPings(
+  { localId, rounds, roundMs = 2500, others, ping, extraMs = 0, isFailingOver }: Scenario,
+): Promise<NetworkReport[]> {
   const scope = new Scope();
-  let check = -1;
-  const reachability = new Reachability({
+  const reports: NetworkReport[] = [];
+  const members = membersById(member(localId), ...others(1).map(({ id }) => member(id)));
+  let round = 0;
+  const context = {
     scope,
     clock: systemClock(),
     get nowMs(): number {
-      return 5000 * check;
+      return round * roundMs;
     },
-    options: { id: 1 },
-    state: { ...EMPTY_STATE, members: new Map([1, 2].map((id) => [id, { id }])) },
-    pause: () => ++check === checks.length && scope.abort(),
-    ports: { reportOf: () => ({ state: checks[check]?.[0] }) },
-    machine: { ping: () => checks[check]?.[1] ? Promise.resolve() : Promise.reject(new Error("Refused")) },
-  } as unknown as Context, { extraMs });
+    options: { id: localId },
+    state: isFailingOver ? sealingState({ members }) : openState({ members }),
+    pause(): void {
+      if (round > 0) reports.push(reachability.report());
+      round += 1;
+      if (round > rounds) scope.abort();
+    },
+    ports: { reportOf: (wanted: number) => others(round).find(({ id }) => id === wanted) },
+    machine: { ping: ({ id }: { id: number }) => ping(id, round, reachability) },
+  };
+  const reachability: Reachability = new Reachability(context as unknown as Context, { extraMs });
   await reachability.checkUntilStopped();
-  return reachability.report().unreachable !== undefined;
+  return reports;
 }
 
-Deno.test("a blocked standby stays reported during a failover until it answers, and a stopped one is not", async () => {
-  const blocked = ["streaming", false] as const;
-  assertEquals(await isReportedAfter([blocked, ["stopped", false]]), false);
-  assertEquals(await isReportedAfter([blocked, blocked]), true);
-  assertEquals(await isReportedAfter([blocked, blocked, ["sealed", false]]), true);
-  assertEquals(await isReportedAfter([blocked, blocked, ["sealed", true]]), false);
+function answerIf(answers: boolean | undefined): Promise<void> {
+  return answers ? Promise.resolve() : Promise.reject(new Error("Timeout"));
+}
+
+type StandbyRound = { state: AgentReport["state"]; answers: boolean };
+
+const BLOCKED: StandbyRound = { state: "streaming", answers: false };
+
+/** The standbys that the primary reports after rounds of 5 s, in each of which node 2 behaves as given. */
+async function unreachableAfter(
+  node2: readonly StandbyRound[],
+  { extraMs = 0, isFailingOver = false } = {},
+): Promise<NetworkReport["unreachable"]> {
+  const reports = await runPings({
+    localId: 1,
+    rounds: node2.length,
+    roundMs: 5000,
+    others: (round) => [report(2, { state: node2[round - 1]?.state ?? "stopped", connectedMs: {} })],
+    ping: (_id, round) => answerIf(node2[round - 1]?.answers),
+    extraMs,
+    isFailingOver,
+  });
+  return present(reports.at(-1), "a report").unreachable;
+}
+
+Deno.test("a streaming standby whose port is blocked is reported", async () => {
+  assertEquals(await unreachableAfter([BLOCKED, BLOCKED]), [2]);
 });
 
-Deno.test("a node that is short of CPU time waits longer before it reports a standby as unreachable", async () => {
-  const late = ["streaming", false] as const;
-  assertEquals(await isReportedAfter([late, late], 5000), false);
-  assertEquals(await isReportedAfter([late, late, late], 5000), true);
+Deno.test("a standby that has stopped is not reported", async () => {
+  assertEquals(await unreachableAfter([BLOCKED, { state: "stopped", answers: false }]), undefined);
+});
+
+Deno.test("a blocked standby stays reported during a failover until it answers", async () => {
+  // A standby is "sealed" once it has stopped streaming for a failover.
+  const stillBlocked = [BLOCKED, BLOCKED, { state: "sealed", answers: false }] as const;
+  const unblocked = [BLOCKED, BLOCKED, { state: "sealed", answers: true }] as const;
+
+  assertEquals(await unreachableAfter(stillBlocked, { isFailingOver: true }), [2]);
+  assertEquals(await unreachableAfter(unblocked, { isFailingOver: true }), undefined);
+});
+
+Deno.test("a node that is short of CPU time waits longer before it reports a standby", async () => {
+  assertEquals(await unreachableAfter([BLOCKED, BLOCKED], { extraMs: 5000 }), undefined);
+  assertEquals(await unreachableAfter([BLOCKED, BLOCKED, BLOCKED], { extraMs: 5000 }), [2]);
 });
 
 Deno.test("a successful ping is reported while the ping of another standby still hangs", async () => {
-  const scope = new Scope();
-  let rounds = 0;
-  let reportDuringPing = {};
-  const reachability: Reachability = new Reachability({
-    scope,
-    clock: systemClock(),
-    nowMs: 0,
-    options: { id: 1 },
-    state: { ...EMPTY_STATE, members: new Map([1, 2, 3].map((id) => [id, { id }])) },
-    pause: () => ++rounds > 1 && scope.abort(),
-    ports: { reportOf: () => ({ state: "streaming" }) },
-    machine: {
-      async ping({ id }: { readonly id: number }): Promise<void> {
-        if (id === 2) return;
-        await setImmediate();
-        reportDuringPing = reachability.report();
-      },
+  let reportDuringPing: NetworkReport | undefined;
+
+  await runPings({
+    localId: 1,
+    rounds: 1,
+    others: () => [report(2), report(3)],
+    async ping(id, _round, reachability): Promise<void> {
+      if (id === 2) return;
+      await setImmediate();
+      reportDuringPing = reachability.report();
     },
-  } as unknown as Context, { extraMs: 0 });
-  await reachability.checkUntilStopped();
+  });
 
   assertEquals(reportDuringPing, { connectedMs: { 2: 0 } });
 });
 
-/**
- * The report of a node after three rounds of pings, in which only the nodes in `reached` respond. Node 1 is the
- * primary.
- */
+/** The report of a node whose pings have reached only some nodes for 5 s. By default, the `others` reach everyone. */
 async function reportOf(
-  id: number,
-  reached: readonly number[],
-  others: readonly AgentReport[],
+  localId: number,
+  { reaches, others }: { reaches: number[]; others: AgentReport[] },
 ): Promise<NetworkReport> {
-  const scope = new Scope();
-  let rounds = 0;
-  const reachability = new Reachability({
-    scope,
-    clock: systemClock(),
-    get nowMs(): number {
-      return 2500 * rounds;
-    },
-    options: { id },
-    state: openState({ members: membersById(member(id), ...others.map((other) => member(other.id))) }),
-    pause: () => ++rounds > 3 && scope.abort(),
-    ports: { reportOf: (wanted: number) => others.find((other) => other.id === wanted) },
-    machine: {
-      ping: (target: { readonly id: number }) =>
-        reached.includes(target.id) ? Promise.resolve() : Promise.reject(new Error("Timeout")),
-    },
-  } as unknown as Context, { extraMs: 0 });
-  await reachability.checkUntilStopped();
-  return reachability.report();
+  const reports = await runPings({
+    localId,
+    rounds: 3,
+    others: () => others,
+    ping: (id) => answerIf(reaches.includes(id)),
+  });
+  return present(reports.at(-1), "a report");
 }
 
-Deno.test("a standby reports failing pings of the primary separately from those of other standbys", async () => {
-  const others = [primaryReport(), report(3)];
-  const blocked = await reportOf(2, [3], others);
+/** An unreachable primary is identified by its epoch, the number of its term. */
+const PRIMARY_EPOCH = 1;
+const REACHES_NOBODY = { connectedMs: {}, unreachablePrimary: PRIMARY_EPOCH };
 
-  assertEquals([blocked.unreachablePrimary, blocked.unreachable], [1, undefined]);
-  assertEquals((await reportOf(2, [1, 3], others)).unreachablePrimary, undefined);
+Deno.test("a standby reports an unreachable primary separately from unreachable standbys", async () => {
+  const network = await reportOf(2, { reaches: [3], others: [primaryReport(), report(3)] });
+
+  assertEquals(network.unreachablePrimary, PRIMARY_EPOCH);
+  assertEquals(network.unreachable, undefined);
 });
 
-Deno.test("a node that reaches nobody blames no standby, unless no other node reaches them either", async () => {
-  const isolated = { connectedMs: {}, unreachablePrimary: 1 };
-  const stopped = { state: "stopped", connectedMs: {} } as const;
-  // Each row has the reporting node, the nodes that it reaches, the others' reports, and the nodes that it blames.
-  const cases = [
-    ["the standbys reach each other", 1, [], [report(2), report(3)], undefined],
-    ["a standby reaches nobody", 2, [], [primaryReport(), report(3)], undefined],
-    ["the primary reaches one standby", 1, [3], [report(2), report(3)], [2]],
-    ["every host drops new connections", 1, [], [report(2, isolated), report(3, isolated)], [2, 3]],
-    ["the only standby reaches the primary", 1, [], [report(2, { connectedMs: { 1: 0 } })], [2]],
-    ["either of two hosts may be at fault", 1, [], [report(2, isolated)], [2]],
-    ["the third node is stopped", 1, [], [report(2, isolated), report(3, stopped)], [2]],
-  ] as const;
+Deno.test("a standby does not report a primary that answers", async () => {
+  const network = await reportOf(2, { reaches: [1, 3], others: [primaryReport(), report(3)] });
 
-  for (const [name, id, reached, others, expected] of cases) {
-    assertEquals((await reportOf(id, reached, others)).unreachable, expected, name);
+  assertEquals(network.unreachablePrimary, undefined);
+});
+
+Deno.test("a node that reaches nobody reports no standby that another node reaches", async () => {
+  const ofPrimary = await reportOf(1, { reaches: [], others: [report(2), report(3)] });
+  const ofStandby = await reportOf(2, { reaches: [], others: [primaryReport(), report(3)] });
+
+  assertEquals(ofPrimary.unreachable, undefined);
+  assertEquals(ofStandby.unreachable, undefined);
+});
+
+Deno.test("a primary that reaches one standby reports the other", async () => {
+  const network = await reportOf(1, { reaches: [3], others: [report(2), report(3)] });
+
+  assertEquals(network.unreachable, [2]);
+});
+
+Deno.test("all standbys are reported if no node reaches any other", async () => {
+  const network = await reportOf(1, { reaches: [], others: [report(2, REACHES_NOBODY), report(3, REACHES_NOBODY)] });
+
+  assertEquals(network.unreachable, [2, 3]);
+});
+
+Deno.test("an only standby is reported whether or not it reaches the primary", async () => {
+  for (const standby of [report(2, { connectedMs: { 1: 0 } }), report(2, REACHES_NOBODY)]) {
+    const network = await reportOf(1, { reaches: [], others: [standby] });
+
+    assertEquals(network.unreachable, [2]);
   }
 });
 
-for (const cutRound of [3, 4]) {
-  Deno.test(`a standby that reaches nobody from round ${cutRound} on never blames another standby`, async () => {
-    const scope = new Scope();
-    const others = [primaryReport(), report(3)];
-    const blamed: number[] = [];
-    let round = 0;
-    const reachability: Reachability = new Reachability({
-      scope,
-      clock: systemClock(),
-      get nowMs(): number {
-        return 2500 * round;
-      },
-      options: { id: 2 },
-      state: openState({ members: membersById(member(1), member(2), member(3)) }),
-      pause(): void {
-        blamed.push(...reachability.report().unreachable ?? []);
-        if (++round > 9) scope.abort();
-      },
-      ports: { reportOf: (id: number) => others.find((other) => other.id === id) },
-      machine: { ping: () => round < cutRound ? Promise.resolve() : Promise.reject(new Error("Timeout")) },
-    } as unknown as Context, { extraMs: 0 });
+Deno.test("a standby is reported if the only node that could reach it is stopped", async () => {
+  const stopped = report(3, { state: "stopped", connectedMs: {} });
 
-    await reachability.checkUntilStopped();
+  const network = await reportOf(1, { reaches: [], others: [report(2, REACHES_NOBODY), stopped] });
 
-    assertEquals(blamed, []);
-  });
-}
+  assertEquals(network.unreachable, [2]);
+});
+
+Deno.test("a standby that loses all connections at once never reports another standby", async () => {
+  // The primary is pinged only in every second round, so the loss may begin in a round with or without that ping.
+  for (const firstFailingRound of [3, 4]) {
+    const reports = await runPings({
+      localId: 2,
+      rounds: 9,
+      others: () => [primaryReport(), report(3)],
+      ping: (_id, round) => answerIf(round < firstFailingRound),
+    });
+
+    assertEquals(reports.flatMap(({ unreachable }) => unreachable ?? []), []);
+  }
+});

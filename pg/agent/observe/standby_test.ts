@@ -1,6 +1,5 @@
-// Tests how the agent observes a standby, with a fake PostgreSQL.
-//
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Tests how pgraft observes a standby, with stubs in place of PostgreSQL. The standby has been chosen as the next
+// primary. While it answers no query, it is observed "from outside", by its processes and files.
 
 import { assertEquals } from "@std/assert";
 import type { OutsideView, ServerObservation } from "../../instance/mod.ts";
@@ -9,8 +8,11 @@ import { cutStandby, POLICY_SETTINGS } from "../../../tests/kits/pg/policy/polic
 import type { Context } from "../core/context.ts";
 import { Standby } from "./standby.ts";
 
-const POSTMASTER = 77;
-const PROMOTED_TIMELINE = 6;
+const POSTMASTER_PID = 77;
+/** The end of the WAL once the promotion has begun a new timeline. */
+const PROMOTED_WAL_END = { lsn: 200, timeline: 6, isShort: false };
+/** The last observation: a standby on timeline 2 whose WAL receiver is stopped. */
+const BEFORE_PROMOTION = cutStandby();
 const OUTSIDE: OutsideView = {
   state: "standby",
   isInStandbyMode: true,
@@ -20,60 +22,64 @@ const OUTSIDE: OutsideView = {
   timeline: 1,
 };
 
-Deno.test("an observation that races with a promotion does not show the new timeline on a standby (R19)", async () => {
-  const before = cutStandby();
-  // The promotion begins in the middle of the observation.
-  const findWalEnd = async (): Promise<unknown> => {
-    await standby.beginPromotion(before);
-    return { lsn: 200, timeline: PROMOTED_TIMELINE, isShort: false };
-  };
+/** A standby whose WAL is read by `findWalEnd`. `context.server` is the last observation. */
+function createStandby(findWalEnd: () => Promise<unknown>): { standby: Standby; context: { server: unknown } } {
   const pg = {
-    processes: { postmaster: () => Promise.resolve({ pid: POSTMASTER }) },
+    processes: { postmaster: () => Promise.resolve({ pid: POSTMASTER_PID }) },
     wal: { findWalEnd, timelineAt: () => Promise.resolve(1) },
   };
-  const context = { nowMs: 0, state: grantedState(), saved: { epoch: 2, upstream: null }, server: before, pg };
-  const standby: Standby = new Standby(context as unknown as Context);
-
-  assertEquals(
-    await standby.observeFromOutside(POSTMASTER, OUTSIDE, { hasUpstream: false, unanswered: "no answer" }),
-    before,
-  );
-});
-
-Deno.test("a promotion is still recognized as the agent's own after the server briefly appeared to be starting (R19)", async () => {
-  const before = cutStandby();
-  const pg = {
-    processes: { postmaster: () => Promise.resolve({ pid: POSTMASTER }) },
-    wal: {
-      findWalEnd: () => Promise.resolve({ lsn: 200, timeline: PROMOTED_TIMELINE, isShort: false }),
-      timelineAt: () => Promise.resolve(1),
-    },
+  const context = {
+    nowMs: 0,
+    state: grantedState(),
+    saved: { epoch: 2, upstream: null },
+    server: BEFORE_PROMOTION,
+    pg,
   };
-  const context = { nowMs: 0, state: grantedState(), saved: { epoch: 2, upstream: null }, server: before, pg };
-  const standby = new Standby(context as unknown as Context);
-  await standby.beginPromotion(before);
+  return { standby: new Standby(context as unknown as Context), context };
+}
 
-  Object.assign(context, { server: { kind: "starting" } });
+function observeFromOutside(standby: Standby): Promise<unknown> {
+  return standby.observeFromOutside(POSTMASTER_PID, OUTSIDE, { hasUpstream: false, unanswered: "no answer" });
+}
 
-  assertEquals(
-    await standby.observeFromOutside(POSTMASTER, OUTSIDE, { hasUpstream: false, unanswered: "no answer" }),
-    before,
-  );
-});
-
-Deno.test("a standby does not count as streaming if its upstream has removed the WAL that it needs (R41)", async () => {
+/** Whether a standby with a connected WAL receiver counts as streaming, given the oldest WAL that its upstream has. */
+async function isStreaming({ replayLsn, oldestLsn }: { replayLsn: number; oldestLsn: number }): Promise<boolean> {
   const context = {
     nowMs: 0,
     state: { ...grantedState(), members: new Map() },
     saved: { epoch: 2, upstream: { id: 1, epoch: 2 } },
     deadlines: POLICY_SETTINGS,
-    ports: { reportOf: () => ({ oldestLsn: 500 }) },
+    ports: { reportOf: () => ({ oldestLsn }) },
     pg: { wal: { findWalEnd: () => Promise.resolve(null), history: () => Promise.resolve(null) } },
   };
-  const streamsAt = async (replayLsn: number): Promise<boolean> => {
-    const seen = { replayLsn, receiver: { status: "streaming" }, settings: new Map() } as unknown as ServerObservation;
-    return (await new Standby(context as unknown as Context).observe(POSTMASTER, seen)).streaming;
-  };
+  const queried = { replayLsn, receiver: { status: "streaming" }, settings: new Map() } as unknown as ServerObservation;
+  const { streaming } = await new Standby(context as unknown as Context).observe(POSTMASTER_PID, queried);
+  return streaming;
+}
 
-  assertEquals([await streamsAt(499), await streamsAt(500)], [false, true]);
+Deno.test("an observation that races with a promotion does not show the new timeline on a standby (R19)", async () => {
+  const { standby } = createStandby(async () => {
+    // The promotion begins in the middle of the observation.
+    await standby.beginPromotion(BEFORE_PROMOTION);
+    return PROMOTED_WAL_END;
+  });
+
+  const observed = await observeFromOutside(standby);
+
+  assertEquals(observed, BEFORE_PROMOTION);
+});
+
+Deno.test("a promotion stays hidden after the server briefly appeared to be starting (R19)", async () => {
+  const { standby, context } = createStandby(() => Promise.resolve(PROMOTED_WAL_END));
+  await standby.beginPromotion(BEFORE_PROMOTION);
+  context.server = { kind: "starting" };
+
+  const observed = await observeFromOutside(standby);
+
+  assertEquals(observed, BEFORE_PROMOTION);
+});
+
+Deno.test("a standby counts as streaming only if its upstream still has the WAL that it needs (R41)", async () => {
+  assertEquals(await isStreaming({ replayLsn: 499, oldestLsn: 500 }), false);
+  assertEquals(await isStreaming({ replayLsn: 500, oldestLsn: 500 }), true);
 });

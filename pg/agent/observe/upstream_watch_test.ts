@@ -1,4 +1,4 @@
-// Tests how a standby measures the silence of its upstream, and its waits for WAL.
+// Tests how a standby measures the silence of its upstream, the server that it streams from, and its waits for WAL.
 
 import { assertEquals } from "@std/assert";
 import { systemClock } from "../../../base/mod.ts";
@@ -7,57 +7,101 @@ import { UpstreamWatch } from "./upstream_watch.ts";
 
 const HOUR_MS = 3_600_000;
 
-Deno.test("a wall clock jump between two observations does not make the upstream appear silent", () => {
-  const upstream = new UpstreamWatch(0);
-  const cases = [
-    // Time, last message, and its expected arrival time. Only the first message may predate the previous observation.
-    [1000, { messageId: "a", agoMs: 300 }, 700],
-    [1100, { messageId: "a", agoMs: 400 }, 700],
-    [1200, { messageId: "b", agoMs: 20 }, 1180],
-    [1300, { messageId: "c", agoMs: HOUR_MS }, 1200],
-    [1400, null, 1200],
-    [1500, { messageId: "d", agoMs: HOUR_MS }, 1400],
-    [1600, { messageId: "e", agoMs: -HOUR_MS }, 1600],
-  ] as const;
+const START_MS = 0;
 
-  for (const [nowMs, lastMessage, messageAtMs] of cases) {
-    upstream.recordActivity(lastMessage, nowMs);
-    assertEquals(upstream.messageAtMs, messageAtMs);
-  }
+/** A watch that has seen, at 1000 ms, a message from 300 ms before. Ages come from PostgreSQL's wall clock. */
+function watchAfterFirstMessage(): UpstreamWatch {
+  const upstream = new UpstreamWatch(START_MS);
+  upstream.recordActivity({ messageId: "first", agoMs: 300 }, 1000);
+  return upstream;
+}
+
+Deno.test("a message is dated by its age when it is first seen", () => {
+  const upstream = watchAfterFirstMessage();
+  assertEquals(upstream.messageAtMs, 700);
+
+  upstream.recordActivity({ messageId: "first", agoMs: 400 }, 1100);
+  assertEquals(upstream.messageAtMs, 700);
+
+  upstream.recordActivity({ messageId: "second", agoMs: 20 }, 1200);
+  assertEquals(upstream.messageAtMs, 1180);
 });
 
-Deno.test("an upstream that has refused still counts as refusing when its address vanishes", () => {
-  const upstream = new UpstreamWatch(0);
-  const ports = ["unknown", "refused", "unknown", "listening", "unknown"] as const;
+Deno.test("after the wall clock jumps ahead, a message is dated no earlier than the previous observation", () => {
+  const upstream = watchAfterFirstMessage();
 
-  assertEquals(ports.map((port) => upstream.recordPort(port)), [false, true, true, false, false]);
+  upstream.recordActivity({ messageId: "second", agoMs: HOUR_MS }, 1100);
+
+  assertEquals(upstream.messageAtMs, 1000);
 });
 
-Deno.test("a hanging name lookup blocks no observation, and is not repeated", async () => {
-  const upstream = new UpstreamWatch(0);
+Deno.test("an observation without a message counts only as the earliest date of the next message", () => {
+  const upstream = watchAfterFirstMessage();
+
+  upstream.recordActivity(null, 1400);
+  assertEquals(upstream.messageAtMs, 700);
+
+  upstream.recordActivity({ messageId: "second", agoMs: HOUR_MS }, 1500);
+  assertEquals(upstream.messageAtMs, 1400);
+});
+
+Deno.test("after the wall clock jumps back, a message is not dated in the future", () => {
+  const upstream = watchAfterFirstMessage();
+
+  upstream.recordActivity({ messageId: "second", agoMs: -HOUR_MS }, 1600);
+
+  assertEquals(upstream.messageAtMs, 1600);
+});
+
+Deno.test("a port that gives no answer counts as refusing only if its last answer was a refusal", () => {
+  const upstream = new UpstreamWatch(START_MS);
+  const isRefusingAfter = upstream.recordPort.bind(upstream);
+
+  assertEquals(isRefusingAfter("unknown"), false);
+  assertEquals(isRefusingAfter("refused"), true);
+  assertEquals(isRefusingAfter("unknown"), true);
+  assertEquals(isRefusingAfter("listening"), false);
+  assertEquals(isRefusingAfter("unknown"), false);
+});
+
+Deno.test("a hanging probe of the port times out without being repeated", async () => {
+  const upstream = new UpstreamWatch(START_MS);
   let probes = 0;
-  const hang = (): Promise<never> => new Promise(() => probes++);
+  const hang = (): Promise<never> => {
+    probes += 1;
+    return new Promise(() => {});
+  };
 
   assertEquals(await upstream.probePort(systemClock(), hang), "unknown");
   assertEquals(await upstream.probePort(systemClock(), hang), "unknown");
   assertEquals(probes, 1);
 });
 
-Deno.test("the wait for WAL counts against the upstream only after a reconnection has not helped (R40)", () => {
-  const upstream = new UpstreamWatch(0);
-  const cases = [
-    // name, time, walreceiver, own LSN, upstream's LSN, unreachedMs, blockedMs
-    ["an idle upstream", 60_000, 7, 100, 100, 0, 0],
-    ["pending WAL", 65_000, 7, 100, 200, 0, 5000],
-    ["a walreceiver that does not exit", 90_000, 7, 100, 200, 0, 30_000],
-    ["no connection", 90_500, null, 90, 200, 5500, 0],
-    ["a new connection", 91_000, 8, 100, 200, 6000, 0],
-    ["which blocks too", 96_000, 8, 100, 200, 11_000, 5000],
-    ["new WAL", 96_500, 8, 150, 200, 0, 0],
-  ] as const;
+// The steps share one watch, and run in order. `blockedMs` makes the standby reconnect, while `unreachedMs` is evidence
+// against the upstream.
+Deno.test("the wait for WAL counts against the upstream only after a reconnection has not helped (R40)", async (t) => {
+  const electionMs = 1000;
+  const failoverMs = 10_000;
+  const upstream = new UpstreamWatch(START_MS);
+  // `pid` is the WAL receiver's, `endLsn` the end of the standby's WAL, and `upstreamLsn` that of the upstream's.
+  const waitsAt = (nowMs: number, stream: { pid: number | null; endLsn: number; upstreamLsn: number }): unknown =>
+    upstream.recordStream(stream, failoverDeadlines(electionMs, failoverMs), nowMs);
 
-  for (const [name, nowMs, pid, endLsn, upstreamLsn, unreachedMs, blockedMs] of cases) {
-    const waits = upstream.recordStream({ pid, endLsn, upstreamLsn }, failoverDeadlines(1000, 10_000), nowMs);
-    assertEquals(waits, { unreachedMs, blockedMs }, name);
-  }
+  await t.step("an idle upstream causes no wait", () => {
+    assertEquals(waitsAt(60_000, { pid: 7, endLsn: 100, upstreamLsn: 100 }), { unreachedMs: 0, blockedMs: 0 });
+  });
+  await t.step("pending WAL only blocks the first connection, however long that lasts", () => {
+    assertEquals(waitsAt(65_000, { pid: 7, endLsn: 100, upstreamLsn: 200 }), { unreachedMs: 0, blockedMs: 5000 });
+    assertEquals(waitsAt(90_000, { pid: 7, endLsn: 100, upstreamLsn: 200 }), { unreachedMs: 0, blockedMs: 30_000 });
+  });
+  await t.step("once that connection has ended, it counts for at most half of failover_timeout", () => {
+    assertEquals(waitsAt(90_500, { pid: null, endLsn: 90, upstreamLsn: 200 }), { unreachedMs: 5500, blockedMs: 0 });
+  });
+  await t.step("a new connection does not end the wait", () => {
+    assertEquals(waitsAt(91_000, { pid: 8, endLsn: 100, upstreamLsn: 200 }), { unreachedMs: 6000, blockedMs: 0 });
+    assertEquals(waitsAt(96_000, { pid: 8, endLsn: 100, upstreamLsn: 200 }), { unreachedMs: 11_000, blockedMs: 5000 });
+  });
+  await t.step("new WAL ends the wait", () => {
+    assertEquals(waitsAt(96_500, { pid: 8, endLsn: 150, upstreamLsn: 200 }), { unreachedMs: 0, blockedMs: 0 });
+  });
 });

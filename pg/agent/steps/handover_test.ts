@@ -9,16 +9,15 @@ import type { AgentReport } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import { handOverPrimaryRole } from "./handover.ts";
 
-const NO_WAIT = { proposal: undefined, waitedMs: 0 };
-const NO_UPSTREAM = { state: "running", following: null } as const;
+/** Part of the report of a standby that runs, but does not stream. */
+const DISCONNECTED = { state: "running", following: null } as const;
 
 /**
- * Stops a primary whose standbys report `patch` until `reconnectMs`. Returns its first proposal, and when it
- * returned.
+ * Shuts node 1, the primary, down in a stubbed context. Its standbys report `standbys` until `streamAtMs`, and then
+ * stream. Returns the first Raft command that the primary proposes, and for how long it has waited.
  */
 async function stopPrimary(
-  patch: Partial<AgentReport>,
-  reconnectMs: number,
+  { standbys, streamAtMs = Infinity }: { standbys: Partial<AgentReport>; streamAtMs?: number },
 ): Promise<{ proposal: string | undefined; waitedMs: number }> {
   let nowMs = 0;
   // Time passes only while the agent pauses.
@@ -36,7 +35,7 @@ async function stopPrimary(
     ports: {
       // The switchover begins at once.
       state: () => proposed.length > 0 ? sealingState() : openState(),
-      reportOf: (id: number) => id === 1 ? null : report(id, nowMs < reconnectMs ? patch : {}),
+      reportOf: (id: number) => id === 1 ? null : report(id, nowMs < streamAtMs ? standbys : {}),
       propose: ({ type }: ClusterCommand) => Promise.resolve(proposed.push(type)),
       wallMs: () => 0,
     },
@@ -44,13 +43,35 @@ async function stopPrimary(
   return { proposal: proposed[0], waitedMs: nowMs };
 }
 
-Deno.test("a stopping primary waits for standbys that are reconnecting, and then switches over (R32)", async () => {
-  assertEquals((await stopPrimary(NO_UPSTREAM, 1000)).proposal, "switchover");
-  assertEquals((await stopPrimary({ ...NO_UPSTREAM, state: "starting", role: "none" }, 1000)).proposal, "switchover");
+Deno.test("a stopping primary switches over once its standbys have reconnected (R32)", async () => {
+  const { proposal } = await stopPrimary({ standbys: DISCONNECTED, streamAtMs: 1000 });
+
+  assertEquals(proposal, "switchover");
 });
 
-Deno.test("a stopping primary waits for a bounded time, and not for standbys that stop or are cloned", async () => {
-  assertEquals(await stopPrimary(NO_UPSTREAM, Infinity), { proposal: undefined, waitedMs: SWITCHOVER.reconnectMs });
-  assertEquals(await stopPrimary({ ...NO_UPSTREAM, isStopping: true }, Infinity), NO_WAIT);
-  assertEquals(await stopPrimary({ ...NO_UPSTREAM, state: "cloning", role: "none" }, Infinity), NO_WAIT);
+Deno.test("a stopping primary switches over once its standbys have started (R32)", async () => {
+  const { proposal } = await stopPrimary({
+    standbys: { ...DISCONNECTED, state: "starting", role: "none" },
+    streamAtMs: 1000,
+  });
+
+  assertEquals(proposal, "switchover");
+});
+
+Deno.test("a stopping primary gives up on standbys that do not reconnect in time", async () => {
+  const result = await stopPrimary({ standbys: DISCONNECTED });
+
+  assertEquals(result, { proposal: undefined, waitedMs: SWITCHOVER.reconnectMs });
+});
+
+Deno.test("a stopping primary does not wait for standbys that are stopping too", async () => {
+  const result = await stopPrimary({ standbys: { ...DISCONNECTED, isStopping: true } });
+
+  assertEquals(result, { proposal: undefined, waitedMs: 0 });
+});
+
+Deno.test("a stopping primary does not wait for standbys that are being cloned", async () => {
+  const result = await stopPrimary({ standbys: { ...DISCONNECTED, state: "cloning", role: "none" } });
+
+  assertEquals(result, { proposal: undefined, waitedMs: 0 });
 });

@@ -1,8 +1,9 @@
-// Tests the state machine of a standby that rejoins by a clone, a rewind, or WAL from the archive.
+// Tests the state machine of a standby that rejoins by a job (a clone or a rewind), or with WAL from the archive.
 //
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// A reinit is an operator's request for a clone. An epoch is the term of one primary. The number of failed clones
+// selects the node to clone from next. All events happen at time 0, in epoch 1.
 
-import { assertEquals, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { InvariantError } from "../../../base/errors.ts";
 import {
   failedJobsIn,
@@ -27,62 +28,89 @@ function stateAfter(...events: readonly RejoinEvent[]): RejoinState {
   return events.reduce((state, event) => nextRejoinState(state, event, 0), INITIAL_REJOIN_STATE);
 }
 
-// `expected` is the number of failed clones and the time of the next try. All events happen at time 0.
-for (
-  const [name, events, expected] of [
-    ["a refused clone soon tries the next source", [CLONE, FAILED], [1, 100]],
-    ["a clone that had begun to copy waits longer", [CLONE, COPIED, FAILED], [1, 1000]],
-    ["failed rewinds back off, and skip no source", [REWIND, FAILED, REWIND, FAILED], [0, 200]],
-    ["a reinit ends the backoff", [CLONE, COPIED, FAILED, REINIT], [1, -Infinity]],
-    ["a reinit that discards begins with the first source", [CLONE, FAILED, { ...REINIT, discards: true }], [
-      0,
-      -Infinity,
-    ]],
-    ["a cancelled reinit leaves no failures", [REINIT, CLONE, FAILED, { kind: "reinit_cancelled" }], [0, -Infinity]],
-  ] as const
-) {
-  Deno.test(name, () => {
-    const { clones, retryAtMs } = failedJobsIn(stateAfter(...events), 1);
-    assertEquals([clones, retryAtMs], [...expected]);
-  });
+const EPOCH = 1;
+const AT_ONCE = -Infinity;
+
+function retryAfter(...events: readonly RejoinEvent[]): { failedClones: number; retryAtMs: number } {
+  const { clones, retryAtMs } = failedJobsIn(stateAfter(...events), EPOCH);
+  return { failedClones: clones, retryAtMs };
 }
 
+/** For how long the archive counts as stalled after a read that follows two identical ones, which count as 1 s. */
+function stalledMsAfterThirdRead(read: { fromLsn: number; hasFailed?: boolean; tookMs?: number }): number {
+  const { activity } = stateAfter(FETCHED, FETCHED, { ...FETCHED, ...read });
+  assert(activity.kind === "fetching");
+  return activity.stalledMs;
+}
+
+Deno.test("a clone that fails before it has copied anything is retried soon", () => {
+  assertEquals(retryAfter(CLONE, FAILED), { failedClones: 1, retryAtMs: 100 });
+});
+
+Deno.test("a clone that fails after it has begun to copy is retried later", () => {
+  assertEquals(retryAfter(CLONE, COPIED, FAILED), { failedClones: 1, retryAtMs: 1000 });
+});
+
+Deno.test("failed rewinds double the delay without counting as failed clones", () => {
+  assertEquals(retryAfter(REWIND, FAILED, REWIND, FAILED), { failedClones: 0, retryAtMs: 200 });
+});
+
+Deno.test("a reinit ends the backoff", () => {
+  assertEquals(retryAfter(CLONE, COPIED, FAILED, REINIT), { failedClones: 1, retryAtMs: AT_ONCE });
+});
+
+Deno.test("a reinit that discards the old data forgets the failed clones", () => {
+  assertEquals(retryAfter(CLONE, FAILED, { ...REINIT, discards: true }), { failedClones: 0, retryAtMs: AT_ONCE });
+});
+
+Deno.test("a cancelled reinit leaves no failures", () => {
+  assertEquals(retryAfter(REINIT, CLONE, FAILED, { kind: "reinit_cancelled" }), {
+    failedClones: 0,
+    retryAtMs: AT_ONCE,
+  });
+});
+
 Deno.test("a new epoch ends the backoff", () => {
-  assertEquals(failedJobsIn(stateAfter(CLONE, FAILED), 2).retryAtMs, -Infinity);
+  assertEquals(failedJobsIn(stateAfter(CLONE, FAILED), EPOCH + 1).retryAtMs, AT_ONCE);
 });
 
 Deno.test("only a finished clone fulfills a reinit", () => {
-  assertEquals(stateAfter(REINIT, REWIND, FINISHED, CLONE, FAILED).request?.task, 1);
+  assertEquals(stateAfter(REINIT, REWIND, FINISHED, CLONE, FAILED).request?.task, REINIT.task);
   assertEquals(stateAfter(REINIT, CLONE, FINISHED).request, null);
 });
 
-Deno.test("a clone may use the archive that failed its predecessor", () => {
-  assertEquals(stateAfter({ kind: "archive_failed", epoch: 1 }, CLONE, FINISHED).archiveFailed, 0);
+Deno.test("a finished clone forgets that the archive lacked WAL", () => {
+  const state = stateAfter({ kind: "archive_failed", epoch: EPOCH }, CLONE, FINISHED);
+
+  assertEquals(state.archiveFailed, INITIAL_REJOIN_STATE.archiveFailed);
 });
 
-Deno.test("rejoining ends a fetch from the archive, but not a job", () => {
-  assertEquals([FETCHED, CLONE].map((event) => stateAfter(event, { kind: "rejoined" }).activity.kind), [
-    "idle",
-    "running",
-  ]);
+Deno.test("rejoining ends a fetch from the archive", () => {
+  assertEquals(stateAfter(FETCHED, { kind: "rejoined" }).activity.kind, "idle");
 });
 
-Deno.test("an event that is impossible in the current state is rejected", () => {
-  for (const events of [[CLONE, REWIND], [CLONE, FETCHED], [FINISHED]]) {
-    assertThrows(() => stateAfter(...events), InvariantError);
-  }
+Deno.test("rejoining does not end a job", () => {
+  assertEquals(stateAfter(CLONE, { kind: "rejoined" }).activity.kind, "running");
 });
 
-for (
-  const [name, read, expectedMs] of [
-    ["a slow read that advances", { fromLsn: 150, tookMs: 50_000 }, 0],
-    ["a repeated read", {}, 2000],
-    ["a read that fails at once", { fromLsn: 150, hasFailed: true }, 2000],
-    ["a read that times out", { fromLsn: 150, hasFailed: true, tookMs: 60_000 }, 61_000],
-  ] as const
-) {
-  Deno.test(`after one repetition and ${name}, the archive has stalled for ${expectedMs} ms (R41)`, () => {
-    const { activity } = stateAfter(FETCHED, FETCHED, { ...FETCHED, ...read });
-    assertEquals(activity.kind === "fetching" && activity.stalledMs, expectedMs);
-  });
-}
+Deno.test("nothing else can start while a job runs", () => {
+  assertThrows(() => stateAfter(CLONE, REWIND), InvariantError);
+  assertThrows(() => stateAfter(CLONE, FETCHED), InvariantError);
+});
+
+Deno.test("a job cannot finish before it has started", () => {
+  assertThrows(() => stateAfter(FINISHED), InvariantError);
+});
+
+Deno.test("a read from the archive that advances ends a stall, however slow it is (R41)", () => {
+  assertEquals(stalledMsAfterThirdRead({ fromLsn: 150, tookMs: 50_000 }), 0);
+});
+
+Deno.test("a read from the archive that repeats the last one or fails at once adds a second to a stall (R41)", () => {
+  assertEquals(stalledMsAfterThirdRead({ fromLsn: FETCHED.fromLsn }), 2000);
+  assertEquals(stalledMsAfterThirdRead({ fromLsn: 150, hasFailed: true }), 2000);
+});
+
+Deno.test("a read from the archive that times out adds its whole duration to a stall (R41)", () => {
+  assertEquals(stalledMsAfterThirdRead({ fromLsn: 150, hasFailed: true, tookMs: 60_000 }), 61_000);
+});
