@@ -1,5 +1,6 @@
-// Tests the ownership of an archive. A cluster proves it with numbered claims: objects with a random nonce in the
-// repository. A clone of the cluster loses the archive when it finds a claim that is not its own.
+// Tests the ownership of an archive (R50). A cluster proves it with a chain of numbered "claims": it commits a number
+// and a random nonce to its Raft log, and then writes them to the backup repository. A clone of the cluster loses the
+// archive when it finds a claim that is not its own. Old claims expire, and are deleted.
 
 import { assertEquals, assertRejects } from "@std/assert";
 import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
@@ -11,9 +12,14 @@ import { applyArchiveCommand } from "./reducer.ts";
 import type { ObjectStore } from "./object_store.ts";
 import { type ArchiveState, NO_ARCHIVE } from "./types.ts";
 
-/** Its last claim is number 2, with the nonce `n`. */
-const ARCHIVE = sampleArchive();
-const FOREIGN_KEY = "encrypted with a foreign key";
+const OUR_NONCE = "ours";
+const EARLIER_NONCE = "earlier";
+const FOREIGN_NONCE = "theirs";
+/** Stands for a claim that is encrypted with a key that this cluster lacks. */
+const UNREADABLE = "unreadable";
+
+const OUR_CLAIM = { number: 2, nonce: OUR_NONCE };
+const ARCHIVE = sampleArchive({ claim: OUR_CLAIM });
 
 /** A repository with the given nonces, by claim number. */
 async function storeWith(nonces: Record<number, string>): Promise<ObjectStore> {
@@ -23,7 +29,7 @@ async function storeWith(nonces: Record<number, string>): Promise<ObjectStore> {
   }
   const read: ObjectStore["read"] = async (key) => {
     const bytes = await store.read(key);
-    if (bytes && new TextDecoder().decode(bytes) === FOREIGN_KEY) throw new ArchiveDamage("Unknown key");
+    if (bytes && new TextDecoder().decode(bytes) === UNREADABLE) throw new ArchiveDamage("Unknown key");
     return bytes;
   };
   return { ...store, read };
@@ -54,80 +60,123 @@ function primaryOn(store: ObjectStore, ports: Partial<OwnershipPorts> = {}): Pri
   return primary;
 }
 
-Deno.test("checkClaim() distinguishes held, unwritten and lost claims (R50)", async () => {
-  const cases: [string, Record<number, string>, string][] = [
-    ["own nonce", { 2: "n" }, "held"],
-    ["only committed", { 1: "a" }, "unwritten"],
-    ["foreign nonce", { 1: "a", 2: "x" }, "lost"],
-    ["foreign successor", { 2: "n", 3: "x" }, "lost"],
-    ["expired chain", { 8: "x", 9: "x" }, "lost"],
-    ["foreign key", { 1: "a", 2: FOREIGN_KEY }, "lost"],
-    ["successor with a foreign key", { 2: "n", 3: FOREIGN_KEY }, "lost"],
-  ];
+/** Replaces an object with another cluster's, as storage without conditional writes allows. */
+async function overwriteWithForeign(store: ObjectStore, key: string): ReturnType<ObjectStore["create"]> {
+  await store.remove(key);
+  return await store.create(key, new TextEncoder().encode(FOREIGN_NONCE));
+}
 
-  for (const [name, nonces, expected] of cases) {
-    assertEquals(await checkClaim(await storeWith(nonces), ARCHIVE.claim), expected, name);
-  }
+async function countClaims(store: ObjectStore): Promise<number> {
+  return (await store.list("claims")).length;
+}
+
+const CLAIM_CHECKS = [
+  { status: "held", when: "the repository has its nonce", nonces: { 2: OUR_NONCE } },
+  { status: "unwritten", when: "only its predecessor exists", nonces: { 1: EARLIER_NONCE } },
+  { status: "lost", when: "its number has another nonce", nonces: { 1: EARLIER_NONCE, 2: FOREIGN_NONCE } },
+  { status: "lost", when: "it has a successor", nonces: { 2: OUR_NONCE, 3: FOREIGN_NONCE } },
+  { status: "lost", when: "it has expired", nonces: { 8: FOREIGN_NONCE, 9: FOREIGN_NONCE } },
+  { status: "lost", when: "it is unreadable", nonces: { 1: EARLIER_NONCE, 2: UNREADABLE } },
+  { status: "lost", when: "it has an unreadable successor", nonces: { 2: OUR_NONCE, 3: UNREADABLE } },
+] as const;
+
+for (const { status, when, nonces } of CLAIM_CHECKS) {
+  Deno.test(`a claim is ${status} if ${when} (R50)`, async () => {
+    const store = await storeWith(nonces);
+
+    assertEquals(await checkClaim(store, OUR_CLAIM), status);
+  });
+}
+
+Deno.test("the first claim is unwritten in an empty repository (R50)", async () => {
+  assertEquals(await checkClaim(createMemoryStore(), { number: 1, nonce: OUR_NONCE }), "unwritten");
 });
 
-Deno.test("an absent first claim has expired if the archive has an identity (R50)", async () => {
-  const [store, first] = [createMemoryStore(), { number: 1, nonce: "a" }];
-  assertEquals(await checkClaim(store, first), "unwritten");
-
+Deno.test("an absent first claim is lost if the identity object, which is written after it, exists (R50)", async () => {
+  const store = createMemoryStore();
   await store.create(IDENTITY_KEY, new Uint8Array(1));
-  assertEquals(await checkClaim(store, first), "lost");
+
+  assertEquals(await checkClaim(store, { number: 1, nonce: OUR_NONCE }), "lost");
 });
 
-Deno.test("a primary completes and renews its claim, after which a clone of the cluster may not delete (R50)", async () => {
-  const store = await storeWith({ 1: "a" });
+Deno.test("a primary writes an unwritten claim before it adds the next (R50)", async () => {
+  const store = await storeWith({ 1: EARLIER_NONCE });
+
+  await primaryOn(store).ownership.renewIfDue(ARCHIVE);
+
+  assertEquals(await countClaims(store), 3);
+});
+
+Deno.test("a primary adds a claim once per interval (R50)", async () => {
+  const store = await storeWith({ 1: EARLIER_NONCE });
   let nowMs = 0;
-  const [original, clone] = [primaryOn(store, { nowMs: () => nowMs }), primaryOn(store)];
+  const { ownership } = primaryOn(store, { nowMs: () => nowMs });
+  await ownership.renewIfDue(ARCHIVE);
 
-  for (const [atMs, claims] of [[0, 3], [CLAIM_INTERVAL_MS - 1, 3], [CLAIM_INTERVAL_MS, 4]] as const) {
-    nowMs = atMs;
-    await original.ownership.renewIfDue(ARCHIVE);
+  nowMs = CLAIM_INTERVAL_MS - 1;
+  await ownership.renewIfDue(ARCHIVE);
+  assertEquals(await countClaims(store), 3);
 
-    assertEquals((await store.list("claims")).length, claims);
-  }
+  nowMs = CLAIM_INTERVAL_MS;
+  await ownership.renewIfDue(ARCHIVE);
+  assertEquals(await countClaims(store), 4);
+});
+
+Deno.test("a clone of the cluster loses the archive to the original that has renewed its claim (R50)", async () => {
+  const store = await storeWith({ 1: EARLIER_NONCE });
+  const original = primaryOn(store);
+  const clone = primaryOn(store);
+
+  await original.ownership.renewIfDue(ARCHIVE);
 
   await assertRejects(() => clone.ownership.requireForDeletion(ARCHIVE), NotOwner);
   assertEquals(clone.state.archive?.closedBy, "lost_claim");
-
+  // This would throw if the clone's attempt had cost the original its claim.
   await original.ownership.requireForUpload(ARCHIVE);
 });
 
-Deno.test("a claim that cannot be written is not lost, and still permits deletion (R50)", async () => {
-  const store = await storeWith({ 2: "n" });
-  const full = { ...store };
-  full.create = () => Promise.reject(new Error("No space"));
-  const { ownership } = primaryOn(full);
+Deno.test("a full repository permits deletions, and uploads again once it has space (R50)", async () => {
+  const store = await storeWith({ 2: OUR_NONCE });
+  let isFull = true;
+  const { ownership } = primaryOn({
+    ...store,
+    create: (key, bytes) => isFull ? Promise.reject(new Error("No space")) : store.create(key, bytes),
+  });
 
   await assertRejects(() => ownership.requireForUpload(ARCHIVE), Error, "No space");
-
   await ownership.requireForDeletion(ARCHIVE);
-  full.create = store.create;
+  isFull = false;
+  const { claim } = await ownership.requireForUpload(ARCHIVE);
 
-  assertEquals((await ownership.requireForUpload(ARCHIVE)).claim.number, 4);
+  // Claim 3 was committed while the repository was full.
+  assertEquals(claim.number, 4);
 });
 
-Deno.test("an unmounted repository permits no change, and does not close the archive (R50)", async () => {
+Deno.test("an unmounted repository blocks changes without closing the archive (R50)", async () => {
   const primary = primaryOn(createMemoryStore(), { confirmRepository: () => Promise.reject(new Error("Mount it")) });
+
   await assertRejects(() => primary.ownership.requireForUpload(ARCHIVE), Error, "Mount it");
   await assertRejects(() => primary.ownership.requireForDeletion(ARCHIVE), Error, "Mount it");
+
   assertEquals(primary.state.archive, ARCHIVE);
 });
 
-Deno.test("on storage that overwrites, the cluster whose claim was replaced loses the archive (R50)", async () => {
-  for (const isImmediate of [true, false]) {
-    const store = await storeWith({ 2: "n" });
-    const overwrite = (key: string) => store.remove(key).then(() => store.create(key, Uint8Array.of(1)));
-    const primary = primaryOn(isImmediate ? { ...store, create: overwrite } : store);
-    if (!isImmediate) {
-      await primary.ownership.requireForUpload(ARCHIVE);
-      await overwrite(claimKey(3));
-    }
+Deno.test("a cluster loses the archive if its new claim is overwritten at once (R50)", async () => {
+  const store = await storeWith({ 2: OUR_NONCE });
+  const primary = primaryOn({ ...store, create: (key) => overwriteWithForeign(store, key) });
 
-    await assertRejects(() => primary.ownership.requireForUpload(ARCHIVE), NotOwner);
-    assertEquals(primary.state.archive?.closedBy, "lost_claim");
-  }
+  await assertRejects(() => primary.ownership.requireForUpload(ARCHIVE), NotOwner);
+
+  assertEquals(primary.state.archive?.closedBy, "lost_claim");
+});
+
+Deno.test("a cluster loses the archive if its claim is overwritten between two uploads (R50)", async () => {
+  const store = await storeWith({ 2: OUR_NONCE });
+  const primary = primaryOn(store);
+  const { claim } = await primary.ownership.requireForUpload(ARCHIVE);
+  await overwriteWithForeign(store, claimKey(claim.number));
+
+  await assertRejects(() => primary.ownership.requireForUpload(ARCHIVE), NotOwner);
+
+  assertEquals(primary.state.archive?.closedBy, "lost_claim");
 });

@@ -1,32 +1,56 @@
 import { assertEquals } from "@std/assert";
 import { formatWalHistory, parseWalHistory, sharedWalEnd, timelineEndLsn, timelineOfSegment } from "./history.ts";
 
-const HISTORY = [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 0x180 }, { timeline: 12, beginLsn: 0x300 }];
+const TIMELINE_1 = { timeline: 1, beginLsn: 0 };
+/** The history of timeline 12. */
+const HISTORY = [TIMELINE_1, { timeline: 2, beginLsn: 0x180 }, { timeline: 12, beginLsn: 0x300 }];
 
-Deno.test("parseWalHistory() reads PostgreSQL's history files and the output of formatWalHistory()", () => {
-  assertEquals(parseWalHistory(12, "1\t0/180\tno target\n\n# 7 0/1\n2\t0/00000300\tat 3 0/9\n"), HISTORY);
+Deno.test("parseWalHistory() reads a history file, ignoring reasons, comments and blank lines", () => {
+  const file = "1\t0/180\tno target\n\n# 7 0/1\n2\t0/00000300\tat 3 0/9\n";
+
+  assertEquals(parseWalHistory(12, file), HISTORY);
+});
+
+Deno.test("parseWalHistory() reads the output of formatWalHistory()", () => {
   assertEquals(parseWalHistory(12, formatWalHistory(HISTORY)), HISTORY);
-  assertEquals(parseWalHistory(1, ""), HISTORY.slice(0, 1));
 });
 
-Deno.test("a timeline ends at the next fork, and the segment with the fork belongs to the new timeline", () => {
-  assertEquals([1, 2, 3, 12].map((number) => timelineEndLsn(HISTORY, number)), [0x180, 0x300, 0, Infinity]);
-  // Segments of 0x100 bytes.
-  assertEquals([0, 1, 2, 3].map((number) => timelineOfSegment(HISTORY, number, 0x100)), [1, 2, 2, 12]);
+Deno.test("parseWalHistory() reads an empty file as a timeline without ancestors", () => {
+  assertEquals(parseWalHistory(1, ""), [TIMELINE_1]);
 });
 
-Deno.test("sharedWalEnd() returns the LSN at which two histories diverge", () => {
-  const cases: [timeline: number, historyFile: string, expected: number][] = [
-    [12, "1 0/180\n2 0/300", Infinity],
-    [2, "1 0/180", 0x300],
-    [13, "1 0/180\n2 0/200", 0x200],
-    [13, "1 0/400", 0x180],
-    [13, "", 0],
-  ];
-
-  for (const [timeline, text, expected] of cases) {
-    const other = parseWalHistory(timeline, text);
-    assertEquals(sharedWalEnd(HISTORY, other), expected, text);
-    assertEquals(sharedWalEnd(other, HISTORY), expected, text);
-  }
+Deno.test("timelineEndLsn() returns where the next timeline begins, or Infinity for the last", () => {
+  assertEquals(timelineEndLsn(HISTORY, 1), 0x180);
+  assertEquals(timelineEndLsn(HISTORY, 2), 0x300);
+  assertEquals(timelineEndLsn(HISTORY, 12), Infinity);
 });
+
+Deno.test("timelineEndLsn() returns 0 for a timeline outside the history", () => {
+  assertEquals(timelineEndLsn(HISTORY, 3), 0);
+});
+
+Deno.test("timelineOfSegment() assigns the segment with a fork to the new timeline", () => {
+  const segmentBytes = 0x100;
+
+  const timelines = [0, 1, 2, 3].map((segment) => timelineOfSegment(HISTORY, segment, segmentBytes));
+
+  // The forks are in the middle of segment 1, and at the start of segment 3.
+  assertEquals(timelines, [1, 2, 2, 12]);
+});
+
+const OTHER_HISTORIES = [
+  { name: "is unlimited for the same history", timeline: 12, file: "1 0/180\n2 0/300", sharedLsn: Infinity },
+  { name: "ends where a history leaves its ancestor", timeline: 2, file: "1 0/180", sharedLsn: 0x300 },
+  { name: "ends at the earlier fork from a common parent", timeline: 13, file: "1 0/180\n2 0/200", sharedLsn: 0x200 },
+  { name: "ends at the earlier fork from a common root", timeline: 13, file: "1 0/400", sharedLsn: 0x180 },
+  { name: "is 0 for unrelated histories", timeline: 13, file: "", sharedLsn: 0 },
+];
+
+for (const { name, timeline, file, sharedLsn } of OTHER_HISTORIES) {
+  Deno.test(`sharedWalEnd() ${name}`, () => {
+    const other = parseWalHistory(timeline, file);
+
+    assertEquals(sharedWalEnd(HISTORY, other), sharedLsn);
+    assertEquals(sharedWalEnd(other, HISTORY), sharedLsn);
+  });
+}

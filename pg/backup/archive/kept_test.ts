@@ -1,18 +1,28 @@
+// Tests the marks in the backup repository that say which backups an operator keeps permanently.
+
 import { assertEquals } from "@std/assert";
 import { addSampleBackup, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
 import { readKeptBackups, updateKeptMarks } from "./kept.ts";
 
-Deno.test("readKeptBackups() returns the latest marks, even for a backup whose entry is missing", async () => {
+Deno.test("updateKeptMarks() replaces the earlier marks", async () => {
   const store = createMemoryStore();
-  const backups = [sampleBackup(0), sampleBackup(1, { name: "audit" }), sampleBackup(2)];
+  const first = sampleBackup(0, { id: "first" });
+  const second = sampleBackup(1, { id: "second", name: "audit" });
+  await addSampleBackup(store, sampleArchive(), first);
+  await addSampleBackup(store, sampleArchive(), second);
+  await updateKeptMarks(store, sampleArchive({ backups: [{ ...first, isKept: true }, { ...second, isKept: true }] }));
 
-  // Backup 2 is never written to the repository.
-  for (const backup of backups.slice(0, 2)) await addSampleBackup(store, sampleArchive(), backup);
-  for (const kept of [["0", "1"], ["1", "2"]]) {
-    const marked = backups.map((backup) => ({ ...backup, isKept: kept.includes(backup.id) }));
-    await updateKeptMarks(store, sampleArchive({ backups: marked }));
-  }
+  await updateKeptMarks(store, sampleArchive({ backups: [{ ...first, isKept: false }, { ...second, isKept: true }] }));
 
-  assertEquals(await readKeptBackups(store), [{ id: "1", name: "audit" }, { id: "2", name: null }]);
+  assertEquals(await readKeptBackups(store), [{ id: "second", name: "audit" }]);
+});
+
+Deno.test("readKeptBackups() returns a marked backup that is missing from the repository", async () => {
+  const store = createMemoryStore();
+  const neverStored = sampleBackup(0, { id: "missing", isKept: true });
+
+  await updateKeptMarks(store, sampleArchive({ backups: [neverStored] }));
+
+  assertEquals(await readKeptBackups(store), [{ id: "missing", name: null }]);
 });

@@ -1,4 +1,5 @@
-// Tests the rotation of backup encryption keys. A ring is written as one letter per key, with the active key last.
+// Tests the rotation of backup encryption keys. A "ring" is the cluster's list of keys, whose last one is active. The
+// tests write it as one letter per key. `assertWording()` compares a text with its snapshot.
 
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../../base/mod.ts";
@@ -18,7 +19,9 @@ import { type ArchiveCommand, type ArchiveState, type BackupKey, NO_ARCHIVE } fr
 
 const assertWording = wordingOf(import.meta.url);
 
-const ENTRY = { index: 1, openEpoch: 2 };
+const LOG_ENTRY = { index: 1, openEpoch: 2 };
+const NODE_IDS = [1, 2];
+/** A healthy archive with the key "a", and the backup "0" from day 0. No node encrypts yet. */
 const STATE: ArchiveState = {
   ...NO_ARCHIVE,
   keys: keysOf("a"),
@@ -31,57 +34,80 @@ function keysOf(ids: string): BackupKey[] {
   return [...ids].map((id) => ({ id, secret: id }));
 }
 
-function applyCommand(state: ArchiveState, command: ArchiveCommand): ArchiveState {
-  return applyArchiveCommand(state, command, ENTRY).state;
+function applyCommands(state: ArchiveState, ...commands: ArchiveCommand[]): ArchiveState {
+  return commands.reduce((before, command) => applyArchiveCommand(before, command, LOG_ENTRY).state, state);
 }
 
-function problemsOf(state: ArchiveState): string {
-  return String(backupHealthOf(state, [1, 2], backupDay(1), (id) => `node ${id}`)?.problems.map(({ text }) => text));
+function healthProblemsOf(state: ArchiveState): string {
+  const health = present(backupHealthOf(state, NODE_IDS, backupDay(1), (id) => `node ${id}`), "the health");
+  return health.problems.map(({ text }) => text).join();
 }
 
-Deno.test("withKeys() drops no key, and never reactivates an old one", () => {
-  const cases = [
-    ["", "ab", false, "ab"],
-    ["a", "b", false, "ba"],
-    ["a", "b", true, "ab"],
-    ["a", "ab", false, "ab"],
-    ["ab", "a", true, "ab"],
-    ["bc", "ab", true, "abc"],
-  ] as const;
+const MERGES = [
+  { name: "fills an empty ring", ring: "", keys: "ab", replaces: false, expected: "ab" },
+  { name: "adds an unrelated key as an old one", ring: "a", keys: "b", replaces: false, expected: "ba" },
+  { name: "activates a new key in a rotation", ring: "a", keys: "b", replaces: true, expected: "ab" },
+  { name: "follows a later version of the ring", ring: "a", keys: "ab", replaces: false, expected: "ab" },
+  { name: "never reactivates an old key", ring: "ab", keys: "a", replaces: true, expected: "ab" },
+  { name: "adds the keys of an earlier ring as old ones", ring: "bc", keys: "ab", replaces: true, expected: "abc" },
+];
 
-  for (const [ring, keys, replaces, expected] of cases) {
+for (const { name, ring, keys, replaces, expected } of MERGES) {
+  Deno.test(`withKeys() ${name}`, () => {
     assertEquals(withKeys(keysOf(ring), keysOf(keys), { replaces }), keysOf(expected));
-  }
+  });
+}
+
+Deno.test("a key rotation discards the running backup", () => {
+  const job = sampleBackupJob("full");
+
+  const state = applyCommands({ ...STATE, archive: sampleArchive({ jobs: [job] }) }, ROTATE);
+
+  assertEquals(state.archive?.garbage, [job.id]);
 });
 
-Deno.test("a key rotation aborts the running job, and requires a full backup before any test restore", async (t) => {
-  const busy = sampleArchive({ jobs: [sampleBackupJob("full")] });
-  assertEquals(applyCommand({ ...STATE, archive: busy }, ROTATE).archive?.garbage, ["j"]);
+Deno.test("a key rotation makes a full backup due before the next scheduled one", () => {
+  const archive = present(applyCommands(STATE, ROTATE).archive, "an archive");
 
-  const state = applyCommand(STATE, ROTATE);
-  assertEquals(dueBackupTask(present(state.archive, "an archive"), SAMPLE_BACKUP_POLICY, backupDay(0.5)), {
-    kind: "full",
-    name: null,
-  });
-  await assertWording(t, problemsOf(state));
+  assertEquals(dueBackupTask(archive, SAMPLE_BACKUP_POLICY, backupDay(0.5)), { kind: "full", name: null });
+});
 
-  const task = { kind: "test", backup: "0" } as const;
-  const { result } = applyArchiveCommand(state, { type: "request", task, atMs: 1 }, ENTRY);
+Deno.test("after a key rotation, the health asks for a backup with the new key", async (t) => {
+  await assertWording(t, healthProblemsOf(applyCommands(STATE, ROTATE)));
+});
+
+Deno.test("a test restore of a backup with a retired key is refused", async (t) => {
+  const rotated = applyCommands(STATE, ROTATE);
+
+  const { result } = applyArchiveCommand(
+    rotated,
+    { type: "request", task: { kind: "test", backup: "0" }, atMs: 1 },
+    LOG_ENTRY,
+  );
 
   assert(result.kind === "refused");
   await assertWording(t, result.why);
 });
 
-Deno.test("health warns of encryption until a copy of all keys is confirmed", () => {
-  assertEquals(problemsOf(STATE), "");
+const START_ENCRYPTING: ArchiveCommand = {
+  type: "target",
+  member: 2,
+  report: { ...usableRepositoryReport(), encrypts: true },
+};
+/** An operator confirms that key "a" is stored outside the cluster. */
+const CONFIRM_KEY_A: ArchiveCommand = { type: "keys_kept", ids: ["a"] };
 
-  const report = { ...usableRepositoryReport(), encrypts: true };
-  const confirm: ArchiveCommand = { type: "keys_kept", ids: ["a"] };
-  const encrypting = applyCommand(STATE, { type: "target", member: 2, report });
+Deno.test("the health asks to confirm the key only once a node encrypts", () => {
+  assertEquals(healthProblemsOf(STATE), "");
+  assertMatch(healthProblemsOf(applyCommands(STATE, START_ENCRYPTING)), /key confirm/);
+});
 
-  assertMatch(problemsOf(encrypting), /key confirm/);
+Deno.test("confirming the key clears the warning", () => {
+  assertEquals(healthProblemsOf(applyCommands(STATE, START_ENCRYPTING, CONFIRM_KEY_A)), "");
+});
 
-  const confirmed = applyCommand(encrypting, confirm);
-  assertEquals(problemsOf(confirmed), "");
-  assertMatch(problemsOf(applyCommand(applyCommand(confirmed, ROTATE), confirm)), /key confirm/);
+Deno.test("after a rotation, confirming only the old key does not clear the warning", () => {
+  const state = applyCommands(STATE, START_ENCRYPTING, CONFIRM_KEY_A, ROTATE, CONFIRM_KEY_A);
+
+  assertMatch(healthProblemsOf(state), /key confirm/);
 });

@@ -1,5 +1,7 @@
-// Tests the move of an archive to a copy of its repository. Numbered claims in the repository show which cluster owns
-// the archive (R50).
+// Tests the move of an archive to a copy of its backup repository, which may be outdated.
+//
+// A cluster proves that it owns the archive by writing a chain of numbered "claims" to the repository (R50). It holds
+// the archive while the last one is its own. A sample backup has its day as its ID.
 
 import { assertEquals } from "@std/assert";
 import {
@@ -21,37 +23,64 @@ const ARCHIVE = sampleArchive({
   expiredClaims: 3,
 });
 
-/** A copy of the repository with the backups of these days and these claims. */
-async function copyWith(days: readonly number[], claims: readonly number[]): Promise<ObjectStore> {
+/** A copy of the repository with the backups of these days, enough WAL for backup 1, and claims of these numbers. */
+async function copyWith({ backups, claims }: { backups: number[]; claims: number[] }): Promise<ObjectStore> {
   const copy = createMemoryStore();
-  for (const day of days) await addSampleBackup(copy, ARCHIVE, sampleBackup(day));
+  for (const day of backups) await addSampleBackup(copy, ARCHIVE, sampleBackup(day));
   for (const number of claims) await copy.create(claimKey(number), new TextEncoder().encode("earlier"));
   await addSampleWal(copy, { timeline: 2, startLsn: 0, endLsn: 150, atMs: 1 });
   return copy;
 }
 
-Deno.test("a cluster holds its claim in an outdated copy, and a snapshot of the cluster does not (R50)", async () => {
-  const copy = await copyWith([0, 1], [2]);
-  assertEquals(await prepareMove(copy, ARCHIVE), { garbage: ["0"], expiredClaims: 1 });
+Deno.test("prepareMove() returns the expired backups and claims that the copy still has", async () => {
+  const copy = await copyWith({ backups: [0, 1], claims: [2] });
+
+  const leftovers = await prepareMove(copy, ARCHIVE);
+
+  // Of the claims, only number 1 is gone from the copy.
+  assertEquals(leftovers, { garbage: ["0"], expiredClaims: 1 });
+});
+
+Deno.test("prepareMove() makes the cluster hold the archive in an outdated copy (R50)", async () => {
+  const copy = await copyWith({ backups: [0, 1], claims: [2] });
+
+  await prepareMove(copy, ARCHIVE);
+
   assertEquals(await checkClaim(copy, ARCHIVE.claim), "held");
+});
+
+Deno.test("after prepareMove(), no earlier snapshot of the cluster holds the archive (R50)", async () => {
+  const copy = await copyWith({ backups: [0, 1], claims: [2] });
+
+  await prepareMove(copy, ARCHIVE);
 
   for (const number of [2, 3, 4, 5]) assertEquals(await checkClaim(copy, { number, nonce: "earlier" }), "lost");
 });
 
-Deno.test("a move does not take an archive from a cluster that has the same or a later claim (R50)", async () => {
+Deno.test("prepareMove() does not take the archive from a cluster with the same or a later claim (R50)", async () => {
   for (const claims of [[4, 5, 6], [20, 21]]) {
-    const copy = await copyWith([1], claims);
+    const copy = await copyWith({ backups: [1], claims });
+
     await prepareMove(copy, ARCHIVE);
 
-    assertEquals([await checkClaim(copy, ARCHIVE.claim), await listClaims(copy)], ["lost", claims]);
+    assertEquals(await checkClaim(copy, ARCHIVE.claim), "lost");
+    assertEquals(await listClaims(copy), claims);
   }
 });
 
-Deno.test("a copy that cannot restore the oldest retained backup is left untouched", async () => {
-  const incomplete = await copyWith([0, 1], [2]);
-  await incomplete.remove(backupKeys("1").part(0));
+Deno.test("prepareMove() rejects a copy without the oldest retained backup, and writes no claim", async () => {
+  for (const backups of [[0], []]) {
+    const copy = await copyWith({ backups, claims: [2] });
 
-  for (const copy of [await copyWith([0], [2]), await copyWith([], [2]), incomplete]) {
-    assertEquals([await prepareMove(copy, ARCHIVE), await listClaims(copy)], [null, [2]]);
+    assertEquals(await prepareMove(copy, ARCHIVE), null);
+    assertEquals(await listClaims(copy), [2]);
   }
+});
+
+Deno.test("prepareMove() rejects a copy whose oldest retained backup lacks a part, and writes no claim", async () => {
+  const copy = await copyWith({ backups: [0, 1], claims: [2] });
+  await copy.remove(backupKeys("1").part(0));
+
+  assertEquals(await prepareMove(copy, ARCHIVE), null);
+  assertEquals(await listClaims(copy), [2]);
 });

@@ -1,9 +1,13 @@
-// Tests the Raft commands that change the state of the WAL archive. The sample archive has the ID "a" and the backup
-// "0", and epoch 2 is open.
+// Tests the Raft commands that change the state of the WAL archive.
 //
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// - An epoch is the term of one primary. The current one is 2.
+// - A job is a base backup or a test restore. The sample job has the ID "j".
+// - A "claim" is a numbered object in the repository, by which a cluster proves that it owns the archive.
+//
+// The sample archive has the ID "a", claim 2, WAL up to LSN 4000, and backup "0". `sampleBackup(day)` has its day as
+// its ID, and needs the WAL from 100 * day + 10 to 100 * day + 20. `assertWording()` compares a text with its snapshot.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertNotEquals, assertStrictEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { sampleArchive, sampleBackup, sampleBackupJob } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -13,155 +17,263 @@ import { type ArchiveCommand, type ArchiveState, NO_ARCHIVE, type WalArchive } f
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a refused archive command gives a reason, and changes nothing", async (t) => {
-  const to = { timeline: 2, folder: "", lsn: 5000, atMs: 1 };
-  const advance = { type: "advance", epoch: 2, archive: "a", to } as const;
-  const finish = (day: number): ArchiveCommand => ({
-    type: "finish",
-    id: "j",
-    text: "",
-    atMs: 1,
-    result: { kind: "backup", backup: sampleBackup(day) },
-  });
-  const remove = (id: string): ArchiveCommand => ({ type: "delete", ids: [id] });
-  const create = { type: "request", atMs: 1, task: { kind: "full", name: "0" } } as const;
-  const assign = { type: "assign", epoch: 2, id: "j", member: 1 } as const;
-  const job = sampleBackupJob("full");
-  const jobs = [job];
-  const gaps = [{ fromLsn: 112, toLsn: 114, afterMs: 0, why: "" }];
-  const backups = [sampleBackup(0), sampleBackup(2, { parent: "0" })];
-  const cases: [string, Partial<WalArchive> | null, ArchiveCommand][] = [
-    ["no archive", null, advance],
-    ["advance in an old epoch", {}, { ...advance, epoch: 1 }],
-    ["end in an old epoch", {}, { type: "end", epoch: 1 }],
-    ["advance backwards", {}, { ...advance, to: { ...to, lsn: 3999 } }],
-    ["advance another archive", {}, { ...advance, archive: "b" }],
-    ["advance in the location before a move", { movedAtClaim: 3 }, advance],
-    ["audit of the location before a move", { movedAtClaim: 3 }, {
-      ...advance,
-      type: "audit",
-      atMs: 1,
-      missing: [],
-      reuploaded: [],
-    }],
-    ["advance a closed archive", { closedBy: "lost_claim" }, advance],
-    ["resume a closed archive", { closedBy: "recovery" }, { type: "resume", epoch: 2, history: [] }],
-    ["outdated claim", {}, { type: "claim", epoch: 2, archive: "a", claim: { number: 4, nonce: "" } }],
-    ["loss of an outdated claim", {}, { type: "claim_lost", epoch: 2, archive: "a", number: 1 }],
-    ["loss of a claim in an old epoch", {}, { type: "claim_lost", epoch: 1, archive: "a", number: 2 }],
-    ["second job", { jobs }, create],
-    ["duplicate name", {}, create],
-    ["too many backups", { garbage: Array(1999).fill("x") }, create],
-    ["test of an unknown backup", {}, { ...create, task: { kind: "test", backup: "x" } }],
-    ["assign a running job", { jobs }, assign],
-    ["finish an unknown job", {}, finish(1)],
-    ["finish after a failover", { jobs: [{ ...job, epoch: 1 }] }, finish(1)],
-    ["finish beyond the archived WAL", { jobs }, finish(40)],
-    ["finish across missing WAL", { jobs, gaps }, finish(1)],
-    ["finish before the newest backup", { jobs, backups }, finish(1)],
-    ["delete during a job", { jobs, backups }, remove("2")],
-    ["delete an unknown backup", {}, remove("9")],
-    ["delete a parent", { backups }, remove("0")],
-    ["delete the newest restorable backup", { backups, gaps }, remove("2")],
-  ];
-  const messages: Record<string, string> = {};
+const LOG_ENTRY = { index: 9, openEpoch: 2 };
+const OLD_EPOCH = 1;
 
-  for (const [name, archive, command] of cases) {
-    const before = { ...NO_ARCHIVE, archive: archive && sampleArchive(archive) };
-    const { state, result } = applyArchiveCommand(before, command, { index: 9, openEpoch: 2 });
-
-    assert(result.kind === "refused", name);
-    assert(state === before, name);
-
-    messages[name] = result.why;
-  }
-
-  await assertWording(t, messages);
-});
-
-function archiveAfter(archive: Partial<WalArchive>, command: ArchiveCommand): WalArchive {
-  const before = { ...NO_ARCHIVE, archive: sampleArchive(archive) };
-  return present(applyArchiveCommand(before, command, { index: 9, openEpoch: 2 }).state.archive, "an archive");
+function stateAfter(archive: Partial<WalArchive>, ...commands: ArchiveCommand[]): ArchiveState {
+  let state: ArchiveState = { ...NO_ARCHIVE, archive: sampleArchive(archive) };
+  for (const command of commands) state = applyArchiveCommand(state, command, LOG_ENTRY).state;
+  return state;
 }
 
-Deno.test("a failed test restore marks a backup only on evidence of damage", () => {
-  const fail = { type: "fail", id: "j", text: "Block 7", atMs: 1 } as const;
-  const cases: [ArchiveCommand, hasFailedRestore: boolean, isDamaged: boolean][] = [
-    [fail, false, false],
-    [{ ...fail, fault: { damaged: [] } }, true, false],
-    [{ ...fail, fault: { damaged: ["0"] } }, true, true],
-  ];
+function archiveAfter(archive: Partial<WalArchive>, ...commands: ArchiveCommand[]): WalArchive {
+  return present(stateAfter(archive, ...commands).archive, "an archive");
+}
 
-  for (const [command, ...expected] of cases) {
-    const archive = archiveAfter({ jobs: [sampleBackupJob("test")] }, command);
-    assertEquals([archive.jobs[0]?.hasFailedRestore === true, parentForIncremental(archive, 1) === null], expected);
-  }
+/** Records that more WAL was archived. */
+const ADVANCE = {
+  type: "advance",
+  epoch: 2,
+  archive: "a",
+  to: { timeline: 2, folder: "", lsn: 5000, atMs: 1 },
+} as const;
+const REQUEST_BACKUP = { type: "request", atMs: 1, task: { kind: "full", name: "0" } } as const;
+const LOSE_CLAIM = { type: "claim_lost", epoch: 2, archive: "a", number: 2 } as const;
+/** A new primary continues the archive. */
+const RESUME = { type: "resume", epoch: 2, history: sampleArchive().history } as const;
+
+const BACKUP_JOB = sampleBackupJob("full");
+const MOVED = { movedAtClaim: 3 };
+const FULL_AND_INCREMENTAL = [sampleBackup(0), sampleBackup(2, { parent: "0" })];
+const GAP_IN_BACKUP_1 = [{ fromLsn: 112, toLsn: 114, afterMs: 0, why: "" }];
+
+function finishBackupOf(day: number): ArchiveCommand {
+  return { type: "finish", id: "j", text: "", atMs: 1, result: { kind: "backup", backup: sampleBackup(day) } };
+}
+
+function deleteBackup(id: string): ArchiveCommand {
+  return { type: "delete", ids: [id] };
+}
+
+/** `archive` is how the archive differs from the sample, or null if there is none. */
+const REFUSALS: { name: string; archive?: Partial<WalArchive> | null; command: ArchiveCommand }[] = [
+  { name: "advancing without an archive", archive: null, command: ADVANCE },
+  { name: "advancing as a former primary", command: { ...ADVANCE, epoch: OLD_EPOCH } },
+  { name: "advancing backwards", command: { ...ADVANCE, to: { ...ADVANCE.to, lsn: 3999 } } },
+  { name: "advancing another archive", command: { ...ADVANCE, archive: "b" } },
+  { name: "advancing in the location before a move", archive: MOVED, command: ADVANCE },
+  { name: "advancing a closed archive", archive: { closedBy: "lost_claim" }, command: ADVANCE },
+  { name: "ending the archive as a former primary", command: { type: "end", epoch: OLD_EPOCH } },
+  {
+    name: "auditing the location before a move",
+    archive: MOVED,
+    command: { ...ADVANCE, type: "audit", atMs: 1, missing: [], reuploaded: [] },
+  },
+  { name: "resuming a closed archive", archive: { closedBy: "recovery" }, command: RESUME },
+  {
+    name: "skipping a claim number",
+    command: { type: "claim", epoch: 2, archive: "a", claim: { number: 4, nonce: "" } },
+  },
+  { name: "losing an outdated claim", command: { ...LOSE_CLAIM, number: 1 } },
+  { name: "losing a claim as a former primary", command: { ...LOSE_CLAIM, epoch: OLD_EPOCH } },
+  { name: "requesting a second job", archive: { jobs: [BACKUP_JOB] }, command: REQUEST_BACKUP },
+  { name: "requesting a backup under the name of another", command: REQUEST_BACKUP },
+  {
+    name: "exceeding 2000 backups, including those yet to be removed",
+    archive: { garbage: Array(1999).fill("x") },
+    command: REQUEST_BACKUP,
+  },
+  { name: "testing an unknown backup", command: { ...REQUEST_BACKUP, task: { kind: "test", backup: "x" } } },
+  {
+    name: "assigning a running job",
+    archive: { jobs: [BACKUP_JOB] },
+    command: { type: "assign", epoch: 2, id: "j", member: 1 },
+  },
+  { name: "finishing an unknown job", command: finishBackupOf(1) },
+  {
+    name: "finishing a backup after a failover",
+    archive: { jobs: [{ ...BACKUP_JOB, epoch: OLD_EPOCH }] },
+    command: finishBackupOf(1),
+  },
+  { name: "finishing a backup beyond the archived WAL", archive: { jobs: [BACKUP_JOB] }, command: finishBackupOf(40) },
+  {
+    name: "finishing a backup across missing WAL",
+    archive: { jobs: [BACKUP_JOB], gaps: GAP_IN_BACKUP_1 },
+    command: finishBackupOf(1),
+  },
+  {
+    name: "finishing a backup that is older than the newest",
+    archive: { jobs: [BACKUP_JOB], backups: FULL_AND_INCREMENTAL },
+    command: finishBackupOf(1),
+  },
+  {
+    name: "deleting a backup during a job",
+    archive: { jobs: [BACKUP_JOB], backups: FULL_AND_INCREMENTAL },
+    command: deleteBackup("2"),
+  },
+  { name: "deleting an unknown backup", command: deleteBackup("9") },
+  { name: "deleting the parent of a backup", archive: { backups: FULL_AND_INCREMENTAL }, command: deleteBackup("0") },
+  {
+    name: "deleting the newest restorable backup",
+    archive: { backups: FULL_AND_INCREMENTAL, gaps: GAP_IN_BACKUP_1 },
+    command: deleteBackup("2"),
+  },
+];
+
+for (const { name, archive = {}, command } of REFUSALS) {
+  Deno.test(`${name} is refused`, async (t) => {
+    const before = { ...NO_ARCHIVE, archive: archive && sampleArchive(archive) };
+
+    const { state, result } = applyArchiveCommand(before, command, LOG_ENTRY);
+
+    assert(result.kind === "refused");
+    await assertWording(t, result.why);
+    assertStrictEquals(state, before);
+  });
+}
+
+const TESTING = { jobs: [sampleBackupJob("test")] };
+const FAIL_JOB = { type: "fail", id: "j", text: "Block 7", atMs: 1 } as const;
+/** The ID of the data directory that the sample backups were taken from. */
+const INCARNATION = sampleBackup(0).incarnation;
+
+Deno.test("a test that could not run counts against neither the restore nor the backup", () => {
+  const archive = archiveAfter(TESTING, FAIL_JOB);
+
+  assertNotEquals(archive.jobs[0]?.hasFailedRestore, true);
+  assertEquals(parentForIncremental(archive, INCARNATION)?.id, "0");
 });
 
-Deno.test("a recovery or a lost claim closes the archive, and both they and a new epoch fail a waiting backup", () => {
-  const { history, backups } = sampleArchive();
-  const cases: [ArchiveCommand, epoch: number, WalArchive["closedBy"]][] = [
-    [{ type: "recover" }, 0, "recovery"],
-    [{ type: "claim_lost", epoch: 2, archive: "a", number: 2 }, 0, "lost_claim"],
-    [{ type: "resume", epoch: 2, history }, 2, null],
-  ];
+Deno.test("a failed restore without evidence of damage leaves the backup usable as a parent", () => {
+  const archive = archiveAfter(TESTING, { ...FAIL_JOB, fault: { damaged: [] } });
 
-  for (const [command, ...expected] of cases) {
-    const after = archiveAfter(
-      { epoch: 1, jobs: [{ ...sampleBackupJob("full"), state: "waiting", epoch: 1 }] },
-      command,
-    );
-    assertEquals([after.epoch, after.closedBy, after.jobs[0]?.state, after.backups], [...expected, "failed", backups]);
-  }
+  assertEquals(archive.jobs[0]?.hasFailedRestore, true);
+  assertEquals(parentForIncremental(archive, INCARNATION)?.id, "0");
 });
 
-Deno.test("a move fails the active job, discards the last audit and test, and deletes no listed backup", () => {
-  const move = { type: "move", epoch: 2, archive: "a", atMs: 1, target: "/new", expiredClaims: 0 } as const;
-  const after = archiveAfter({ jobs: [sampleBackupJob("test")] }, { ...move, garbage: ["-1", "0"] });
+Deno.test("a failed restore that found damage rules the backup out as a parent", () => {
+  const archive = archiveAfter(TESTING, { ...FAIL_JOB, fault: { damaged: ["0"] } });
 
-  assertEquals(
-    [after.target, after.movedAtClaim, after.jobs[0]?.state, after.auditedAtMs, after.tested, after.garbage],
-    ["/new", 3, "failed", null, null, ["-1"]],
-  );
+  assertEquals(archive.jobs[0]?.hasFailedRestore, true);
+  assertEquals(parentForIncremental(archive, INCARNATION), null);
+});
+
+const WAITING_SINCE_OLD_EPOCH: Partial<WalArchive> = {
+  epoch: OLD_EPOCH,
+  jobs: [{ ...BACKUP_JOB, state: "waiting", epoch: OLD_EPOCH }],
+};
+const CLOSINGS = [
+  { name: "a recovery", command: { type: "recover" }, closedBy: "recovery" },
+  { name: "a lost claim", command: LOSE_CLAIM, closedBy: "lost_claim" },
+] as const;
+
+for (const { name, command, closedBy } of CLOSINGS) {
+  Deno.test(`${name} closes the archive to new WAL and jobs, but keeps its backups`, () => {
+    const archive = archiveAfter(WAITING_SINCE_OLD_EPOCH, command);
+
+    assertEquals(archive.closedBy, closedBy);
+    assertEquals(archive.epoch, 0, "no primary may write");
+    assertEquals(archive.jobs[0]?.state, "failed");
+    assertEquals(archive.backups, sampleArchive().backups);
+  });
+}
+
+Deno.test("a new primary continues the archive with its backups", () => {
+  const archive = archiveAfter(WAITING_SINCE_OLD_EPOCH, RESUME);
+
+  assertEquals(archive.epoch, 2);
+  assertEquals(archive.closedBy, null);
+  assertEquals(archive.backups, sampleArchive().backups);
+});
+
+Deno.test("a new primary fails a backup that was requested in an earlier epoch", () => {
+  const archive = archiveAfter(WAITING_SINCE_OLD_EPOCH, RESUME);
+
+  assertEquals(archive.jobs[0]?.state, "failed");
 });
 
 Deno.test("a new primary keeps a backup that was requested in its own epoch", () => {
-  const requested = archiveAfter({ epoch: 1 }, { type: "request", atMs: 1, task: { kind: "full", name: null } });
-  assertEquals(
-    archiveAfter(requested, { type: "resume", epoch: 2, history: requested.history }).jobs[0]?.state,
-    "waiting",
-  );
+  const archive = archiveAfter({ epoch: OLD_EPOCH }, { ...REQUEST_BACKUP, task: { kind: "full", name: null } }, RESUME);
+
+  assertEquals(archive.jobs[0]?.state, "waiting");
 });
 
-Deno.test("only an archive that an upgrade has left can expire, and not with a kept backup", () => {
-  const end = { type: "end", epoch: 2, isFollowed: true } as const;
-  const begin = (marker: string): ArchiveCommand => ({
-    type: "begin",
-    epoch: 2,
-    history: [],
-    identity: sampleArchive({ id: "b", marker, follows: marker === "m" ? ["a"] : [] }),
-  });
-  const expire = { type: "expire", epoch: 2, archive: "a" } as const;
-  const keep = (isKept: boolean): ArchiveCommand => ({ type: "keep", id: "0", isKept });
-  const cases: [string, ArchiveCommand[], string[]][] = [
-    ["backups were turned off", [{ type: "end", epoch: 2 }, begin("m"), expire], []],
-    ["it was replaced", [begin("m"), expire], []],
-    ["an upgrade", [end, begin("m")], ["a"]],
-    ["another target", [end, begin("n")], []],
-    ["expired", [end, begin("m"), expire, keep(true)], ["a expired"]],
-    ["by a former primary", [end, begin("m"), { ...expire, epoch: 1 }], ["a"]],
-    ["kept before", [keep(true), end, begin("m"), expire], ["a"]],
-    ["kept afterwards", [end, begin("m"), keep(true), expire], ["a"]],
-    ["no longer kept", [keep(true), end, begin("m"), keep(false), expire], ["a expired"]],
-    ["removed", [end, begin("m"), expire, { ...expire, type: "forget" }], []],
-  ];
+/** `garbage` lists backups to delete from the new location. */
+const MOVE = { type: "move", epoch: 2, archive: "a", atMs: 1, target: "/new", expiredClaims: 0, garbage: [] } as const;
 
-  for (const [name, commands, expected] of cases) {
-    const { former } = commands.reduce<ArchiveState>(
-      (state, command) => applyArchiveCommand(state, command, { index: 9, openEpoch: 2 }).state,
-      { ...NO_ARCHIVE, archive: sampleArchive() },
-    );
+Deno.test("a move records the new location, which begins with the next claim", () => {
+  const archive = archiveAfter({}, MOVE);
 
-    assertEquals(former.map(({ id, isExpired }) => isExpired ? `${id} expired` : id), expected, name);
-  }
+  assertEquals(archive.target, "/new");
+  assertEquals(archive.movedAtClaim, 3);
+});
+
+Deno.test("a move invalidates every check of the old location", () => {
+  const archive = archiveAfter(TESTING, MOVE);
+
+  assertEquals(archive.jobs[0]?.state, "failed");
+  assertEquals(archive.auditedAtMs, null);
+  assertEquals(archive.tested, null);
+});
+
+Deno.test("a move does not delete a backup that the archive still lists", () => {
+  const archive = archiveAfter({}, { ...MOVE, garbage: ["expired", "0"] });
+
+  assertEquals(archive.garbage, ["expired"]);
+});
+
+// A major upgrade ends archive "a" and begins "b". The state remembers "a" as a former archive, until it has expired
+// and been removed. A marker identifies a repository.
+const NEXT_ARCHIVE = {
+  type: "begin",
+  epoch: 2,
+  history: [],
+  identity: sampleArchive({ id: "b", follows: ["a"] }),
+} as const;
+const END_FOR_UPGRADE = { type: "end", epoch: 2, isFollowed: true } as const;
+const UPGRADE = [END_FOR_UPGRADE, NEXT_ARCHIVE];
+const EXPIRE = { type: "expire", epoch: 2, archive: "a" } as const;
+const KEEP_BACKUP = { type: "keep", id: "0", isKept: true } as const;
+
+function formerArchivesAfter(...commands: ArchiveCommand[]): Record<string, "retained" | "expired"> {
+  const { former } = stateAfter({}, ...commands);
+  return Object.fromEntries(former.map(({ id, isExpired }) => [id, isExpired ? "expired" : "retained"]));
+}
+
+Deno.test("an upgrade leaves a former archive", () => {
+  assertEquals(formerArchivesAfter(...UPGRADE), { a: "retained" });
+});
+
+Deno.test("an archive that was turned off or replaced is no former archive, so it never expires", () => {
+  assertEquals(formerArchivesAfter({ type: "end", epoch: 2 }, NEXT_ARCHIVE, EXPIRE), {});
+  assertEquals(formerArchivesAfter(NEXT_ARCHIVE, EXPIRE), {});
+});
+
+Deno.test("an upgrade leaves no former archive if the next one is in another repository", () => {
+  const elsewhere = { ...NEXT_ARCHIVE, identity: sampleArchive({ id: "b", marker: "another repository" }) };
+
+  assertEquals(formerArchivesAfter(END_FOR_UPGRADE, elsewhere), {});
+});
+
+Deno.test("a former archive stays expired even if its backup is then marked as kept", () => {
+  assertEquals(formerArchivesAfter(...UPGRADE, EXPIRE, KEEP_BACKUP), { a: "expired" });
+});
+
+Deno.test("a former primary cannot expire a former archive", () => {
+  assertEquals(formerArchivesAfter(...UPGRADE, { ...EXPIRE, epoch: OLD_EPOCH }), { a: "retained" });
+});
+
+Deno.test("a former archive does not expire with a backup that was marked as kept before or after the upgrade", () => {
+  assertEquals(formerArchivesAfter(KEEP_BACKUP, ...UPGRADE, EXPIRE), { a: "retained" });
+  assertEquals(formerArchivesAfter(...UPGRADE, KEEP_BACKUP, EXPIRE), { a: "retained" });
+});
+
+Deno.test("a former archive expires once its backup is no longer kept", () => {
+  const release = { ...KEEP_BACKUP, isKept: false };
+
+  assertEquals(formerArchivesAfter(KEEP_BACKUP, ...UPGRADE, release, EXPIRE), { a: "expired" });
+});
+
+Deno.test("an expired archive is forgotten after its removal", () => {
+  assertEquals(formerArchivesAfter(...UPGRADE, EXPIRE, { ...EXPIRE, type: "forget" }), {});
 });

@@ -1,5 +1,10 @@
-// Tests reading and auditing archived WAL from which objects are missing. Ranges such as "0-3 4-8" are the readable
-// segments.
+// Tests reading and auditing archived WAL from which objects are missing.
+//
+// Each segment is one object. They are uploaded in parallel rounds of four, and stored in folders of eight. An index
+// has two entries for each folder, and a summary for each full one, which spares readers from listing it. An audit
+// looks for missing objects, and uploads them again if a node still has the WAL.
+//
+// "0-3 4-8" means that all WAL from the start of segment 0 to that of segment 8 is readable, except segment 3.
 
 import { assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
@@ -19,15 +24,18 @@ const assertWording = wordingOf(import.meta.url);
 
 const SEGMENT = 4096;
 const EMPTY = sampleArchive({ position: { timeline: 0, folder: "", lsn: 0, atMs: 0 } });
+const SEGMENTS_PER_FOLDER = 8;
 const readWal: ReadWalRange = ({ startLsn, endLsn }) => Promise.resolve(new Uint8Array(endLsn - startLsn).fill(1));
+/** Stands for nodes that have already removed the WAL. */
 const readNothing: ReadWalRange = () => Promise.resolve(null);
 
-/** Uploads segments in rounds of four, with two rounds in a folder, and then removes the `absent` ones. */
+/** Uploads that many segments, and then removes the `absent` ones. */
 async function archiveWith(
-  segments: number,
-  absent: number[] = [],
+  { segments, absent = [] }: { segments: number; absent?: number[] },
 ): Promise<{ store: ObjectStore; archive: WalArchive }> {
-  const [store, writer, lsn] = [createMemoryStore(), new WalWriter(EMPTY, 8), segments * SEGMENT];
+  const store = createMemoryStore();
+  const writer = new WalWriter(EMPTY, SEGMENTS_PER_FOLDER);
+  const lsn = segments * SEGMENT;
   while (writer.positionIn(EMPTY).lsn < lsn) await writer.upload(store, EMPTY, { lsn, atMs: 1 }, readWal);
   await addSampleBackup(store, EMPTY, sampleBackup(0));
   const keys = await listKeys(store, ...(await listWalFolders(store)).map(({ name }) => `wal/${name}`));
@@ -35,75 +43,129 @@ async function archiveWith(
   return { store, archive: { ...EMPTY, position: writer.positionIn(EMPTY) } };
 }
 
-async function segmentRanges(store: ObjectStore): Promise<string> {
-  const { stretches } = await openArchivedWal(store, EMPTY.history, SEGMENT);
+function formatRanges(stretches: readonly { startLsn: number; endLsn: number }[]): string {
   return stretches.map(({ startLsn, endLsn }) => `${startLsn / SEGMENT}-${endLsn / SEGMENT}`).join(" ");
 }
 
-Deno.test("an unfinished upload ends the archive, while a lost segment leaves a hole", async () => {
-  const cases: [string, segments: number, absent: number[], string][] = [
-    ["complete", 8, [], "0-8"],
-    ["first of the last round", 8, [4], "0-4"],
-    ["within the last round", 8, [6], "0-6"],
-    ["first of a new folder", 12, [8], "0-8"],
-    ["before the last round", 8, [3], "0-3 4-8"],
-    ["before a partial segment", 6.5, [5], "0-5 6-6.5"],
-    ["both", 8, [1, 5], "0-1 2-5"],
-  ];
+async function readableRanges(store: ObjectStore): Promise<string> {
+  const { stretches } = await openArchivedWal(store, EMPTY.history, SEGMENT);
+  return formatRanges(stretches);
+}
 
-  for (const [name, segments, absent, expected] of cases) {
-    assertEquals(await segmentRanges((await archiveWith(segments, absent)).store), expected, name);
-  }
-});
+async function readSegment(store: ObjectStore, segment: number): Promise<unknown> {
+  const wal = await openArchivedWal(store, EMPTY.history, SEGMENT);
+  return await wal.readSegment(segment, (segment + 1) * SEGMENT);
+}
 
-Deno.test("the loss of any one index entry hides no WAL, and an audit restores both copies", async () => {
-  for (const key of await listKeys((await archiveWith(20)).store, WAL_INDEX)) {
-    const { store, archive } = await archiveWith(20);
+async function removeIndexEntries(store: ObjectStore, { folder }: { folder: number }): Promise<void> {
+  const { entries } = present((await listWalFolders(store))[folder], "a folder");
+  for (const key of entries) await store.remove(key);
+}
+
+// A segment that is absent from the last round may still be on its way, so the archive ends there.
+const ABSENT_SEGMENTS = [
+  { name: "a complete archive is readable to its end", segments: 8, absent: [], readable: "0-8" },
+  { name: "an absent first segment of the last round ends the archive", segments: 8, absent: [4], readable: "0-4" },
+  { name: "an absent segment within the last round ends the archive", segments: 8, absent: [6], readable: "0-6" },
+  { name: "an absent first segment of a new folder ends the archive", segments: 12, absent: [8], readable: "0-8" },
+  { name: "an absent segment before the last round leaves a hole", segments: 8, absent: [3], readable: "0-3 4-8" },
+  { name: "an absent segment before a partial one leaves a hole", segments: 6.5, absent: [5], readable: "0-5 6-6.5" },
+  { name: "an archive can have both a hole and an unfinished round", segments: 8, absent: [1, 5], readable: "0-1 2-5" },
+];
+
+for (const { name, segments, absent, readable } of ABSENT_SEGMENTS) {
+  Deno.test(name, async () => {
+    const { store } = await archiveWith({ segments, absent });
+
+    assertEquals(await readableRanges(store), readable);
+  });
+}
+
+/** Two full folders, and the current one. */
+const THREE_FOLDERS = { segments: 20 };
+const INDEX_KEYS = await listKeys((await archiveWith(THREE_FOLDERS)).store, WAL_INDEX);
+
+Deno.test("the loss of any one index entry hides no WAL", async () => {
+  for (const key of INDEX_KEYS) {
+    const { store } = await archiveWith(THREE_FOLDERS);
+
     await store.remove(key);
 
-    assertEquals(await segmentRanges(store), "0-20", key);
-    assertEquals((await auditArchive(store, archive, readNothing, "quick")).missing, [], key);
-    assertEquals((await store.list(WAL_INDEX)).filter((name) => name.includes(".")).length, 6, key);
+    assertEquals(await readableRanges(store), "0-20", key);
   }
 });
 
-Deno.test("an audit reports a folder without index entries, or restores them for the current folder", async () => {
-  const cases: [folderIndex: number, before: string, after: string, defects: number][] = [
-    [1, "0-8 16-20", "0-8 16-20", 1],
-    [2, "0-16", "0-20", 0],
-  ];
-
-  for (
-    const [folderIndex, before, after, defects] of cases
-  ) {
-    const { store, archive } = await archiveWith(20);
-    for (const key of present((await listWalFolders(store))[folderIndex], "a folder").entries) await store.remove(key);
-
-    assertEquals(await segmentRanges(store), before);
+Deno.test("an audit restores a lost index entry", async () => {
+  for (const key of INDEX_KEYS) {
+    const { store, archive } = await archiveWith(THREE_FOLDERS);
+    await store.remove(key);
 
     const { missing } = await auditArchive(store, archive, readNothing, "quick");
-    assertEquals([await segmentRanges(store), missing.length], [after, defects]);
+
+    assertEquals(missing, [], key);
+    // The entries are named FOLDER.a and FOLDER.b. A summary's name has no dot.
+    const entries = (await store.list(WAL_INDEX)).filter((name) => name.includes("."));
+    assertEquals(entries.length, 6, key);
   }
 });
 
-Deno.test("a lost object in a summarised folder fails the read, and a full audit finds it", async (t) => {
-  const { store, archive } = await archiveWith(20, [3]);
-  const read = async () => await (await openArchivedWal(store, EMPTY.history, SEGMENT)).readSegment(3, 4 * SEGMENT);
+Deno.test("an audit reports a full folder that has lost all its index entries", async () => {
+  const { store, archive } = await archiveWith(THREE_FOLDERS);
+  await removeIndexEntries(store, { folder: 1 });
+  assertEquals(await readableRanges(store), "0-8 16-20");
 
-  await assertWording(t, (await assertRejects(read, ArchiveDamage)).message);
-  assertEquals((await auditArchive(store, archive, readNothing, "quick")).missing, []);
+  const { missing } = await auditArchive(store, archive, readNothing, "quick");
 
+  assertEquals(missing.length, 1);
+  assertEquals(await readableRanges(store), "0-8 16-20");
+});
+
+Deno.test("an audit restores all index entries of the current folder", async () => {
+  const { store, archive } = await archiveWith(THREE_FOLDERS);
+  await removeIndexEntries(store, { folder: 2 });
+  assertEquals(await readableRanges(store), "0-16");
+
+  const { missing } = await auditArchive(store, archive, readNothing, "quick");
+
+  assertEquals(missing, []);
+  assertEquals(await readableRanges(store), "0-20");
+});
+
+const LOST_SEGMENT = 3;
+const LOSS_IN_FULL_FOLDER = { ...THREE_FOLDERS, absent: [LOST_SEGMENT] };
+
+Deno.test("reading a segment that a full folder has lost fails", async (t) => {
+  const { store } = await archiveWith(LOSS_IN_FULL_FOLDER);
+
+  const error = await assertRejects(() => readSegment(store, LOST_SEGMENT), ArchiveDamage);
+
+  await assertWording(t, error.message);
+});
+
+Deno.test("only a full audit finds a segment that a full folder has lost", async (t) => {
+  const { store, archive } = await archiveWith(LOSS_IN_FULL_FOLDER);
+
+  const quick = await auditArchive(store, archive, readNothing, "quick");
+  const full = await auditArchive(store, archive, readNothing, "full");
+
+  assertEquals(quick.missing, []);
+  await assertWording(t, full.missing.map(({ why }) => why));
+});
+
+Deno.test("a quick audit keeps reporting a known loss until it can upload the segment again", async () => {
+  const { store, archive } = await archiveWith(LOSS_IN_FULL_FOLDER);
   const { missing } = await auditArchive(store, archive, readNothing, "full");
-  await assertWording(t, missing.map(({ why }) => why));
 
-  const known = { ...archive, missing };
-  assertEquals((await auditArchive(store, known, readNothing, "quick")).missing, missing);
-  assertEquals((await auditArchive(store, known, readWal, "quick")).missing, []);
-  assertEquals(await read(), new Uint8Array(SEGMENT).fill(1));
+  const withoutWal = await auditArchive(store, { ...archive, missing }, readNothing, "quick");
+  const withWal = await auditArchive(store, { ...archive, missing }, readWal, "quick");
+
+  assertEquals(withoutWal.missing, missing);
+  assertEquals(withWal.missing, []);
+  assertEquals(await readSegment(store, LOST_SEGMENT), new Uint8Array(SEGMENT).fill(1));
 });
 
 Deno.test("the end time of an object that was listed but cannot be read is not accepted", async () => {
-  const { store } = await archiveWith(4);
+  const { store } = await archiveWith({ segments: 4 });
   const { stretches, authenticateEndTime } = await openArchivedWal(store, EMPTY.history, SEGMENT);
   const stretch = present(stretches[0], "a stretch");
   await authenticateEndTime(stretch);
@@ -115,23 +177,24 @@ Deno.test("the end time of an object that was listed but cannot be read is not a
   await assertRejects(() => authenticateEndTime(stretch), ArchiveDamage);
 });
 
-Deno.test("an excerpt has the WAL from its start to its end or a gap, in whole objects and folders", async () => {
-  const cases: [string, absent: number[], start: number, end: number, string][] = [
-    ["within the open folder", [], 17, 19, "17-19"],
-    ["within a full folder", [], 9, 10, "8-16"],
-    ["up to lost WAL", [18], 17, 23, "17-18"],
-    ["at lost WAL", [18], 18, 23, ""],
-    ["after an unfinished upload", [20], 21, 23, ""],
-    ["beyond the archive", [], 23, 30, ""],
-  ];
+// An excerpt lists the objects that hold the WAL between two segments.
+const EXCERPTS = [
+  { name: "has just the wanted segments of the current folder", absent: [], start: 17, end: 19, expected: "17-19" },
+  { name: "has all of a full folder", absent: [], start: 9, end: 10, expected: "8-16" },
+  { name: "ends at a lost segment", absent: [18], start: 17, end: 23, expected: "17-18" },
+  { name: "is empty if its first segment is lost", absent: [18], start: 18, end: 23, expected: "" },
+  { name: "is empty after an unfinished upload", absent: [20], start: 21, end: 23, expected: "" },
+  { name: "is empty beyond the end of the archive", absent: [], start: 23, end: 30, expected: "" },
+];
 
-  for (const [name, absent, start, end, expected] of cases) {
-    const { store } = await archiveWith(23, absent);
+for (const { name, absent, start, end, expected } of EXCERPTS) {
+  Deno.test(`an excerpt ${name}`, async () => {
+    const { store } = await archiveWith({ segments: 23, absent });
     const span = { startLsn: start * SEGMENT, endLsn: end * SEGMENT };
-    const { ranges, histories } = await listWalExcerpt(store, EMPTY.history, span);
-    const { stretches } = archivedWalOf(store, { ranges, histories: new Map(histories) }, EMPTY.history, SEGMENT);
-    const actual = stretches.map(({ startLsn, endLsn }) => `${startLsn / SEGMENT}-${endLsn / SEGMENT}`).join(" ");
 
-    assertEquals(actual, expected, name);
-  }
-});
+    const { ranges, histories } = await listWalExcerpt(store, EMPTY.history, span);
+
+    const { stretches } = archivedWalOf(store, { ranges, histories: new Map(histories) }, EMPTY.history, SEGMENT);
+    assertEquals(formatRanges(stretches), expected);
+  });
+}

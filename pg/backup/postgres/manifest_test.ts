@@ -1,4 +1,8 @@
+// Tests reading a backup's manifest. It is stored twice, and is verified by a digest from the backup catalog.
+// `assertWording()` compares a message with its snapshot.
+
 import { assertEquals, assertRejects } from "@std/assert";
+import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { ObjectStore } from "../archive/mod.ts";
 import { type BackupManifest, createManifest, readManifest } from "./manifest.ts";
@@ -19,30 +23,51 @@ const MANIFEST: BackupManifest = {
   parts: 1,
 };
 
-Deno.test("readManifest() falls back to the second copy, and rejects a wrong digest or a malformed manifest", async (t) => {
-  const stored = new Map<string, Uint8Array<ArrayBuffer>>();
-  const store: ObjectStore = {
-    create(key, bytes): Promise<"created"> {
-      stored.set(key, bytes);
-      return Promise.resolve("created");
-    },
-    read: (key) => Promise.resolve(stored.get(key) ?? null),
-    list: () => Promise.resolve([]),
-    remove: () => Promise.resolve(),
-  };
-  const read = (manifestDigest: string): Promise<BackupManifest> => readManifest(store, { id: "1", manifestDigest });
-  const validDigest = await createManifest(store, "1", MANIFEST);
+const BACKUP_ID = "1";
+const FIRST_COPY = "base/1/manifest";
 
-  assertEquals(await read(validDigest), MANIFEST);
+/** A repository with both copies of a manifest, and the backup's entry in the catalog. */
+async function storeManifest(
+  manifest: BackupManifest,
+): Promise<{ store: ObjectStore; backup: { id: string; manifestDigest: string } }> {
+  const store = createMemoryStore();
+  return { store, backup: { id: BACKUP_ID, manifestDigest: await createManifest(store, BACKUP_ID, manifest) } };
+}
 
-  // The first copy is damaged, and then missing.
-  stored.set("base/1/manifest", Uint8Array.of(1));
-  assertEquals(await read(validDigest), MANIFEST);
+Deno.test("readManifest() returns what createManifest() has stored", async () => {
+  const { store, backup } = await storeManifest(MANIFEST);
 
-  stored.delete("base/1/manifest");
-  assertEquals(await read(validDigest), MANIFEST);
+  assertEquals(await readManifest(store, backup), MANIFEST);
+});
 
-  const malformedDigest = await createManifest(store, "1", { ...MANIFEST, parts: -1 });
-  await assertWording(t, (await assertRejects(() => read(validDigest), Error)).message);
-  await assertWording(t, (await assertRejects(() => read(malformedDigest), Error)).message);
+Deno.test("readManifest() falls back to the second copy if the first is missing", async () => {
+  const { store, backup } = await storeManifest(MANIFEST);
+  await store.remove(FIRST_COPY);
+
+  assertEquals(await readManifest(store, backup), MANIFEST);
+});
+
+Deno.test("readManifest() falls back to the second copy if the first is damaged", async () => {
+  const { store, backup } = await storeManifest(MANIFEST);
+  await store.remove(FIRST_COPY);
+  await store.create(FIRST_COPY, Uint8Array.of(1));
+
+  assertEquals(await readManifest(store, backup), MANIFEST);
+});
+
+Deno.test("readManifest() rejects a manifest that does not match the catalog's digest", async (t) => {
+  const { backup } = await storeManifest(MANIFEST);
+  const { store: forgedStore } = await storeManifest({ ...MANIFEST, parts: -1 });
+
+  const error = await assertRejects(() => readManifest(forgedStore, backup), Error);
+
+  await assertWording(t, error.message);
+});
+
+Deno.test("readManifest() rejects a malformed manifest", async (t) => {
+  const { store, backup } = await storeManifest({ ...MANIFEST, parts: -1 });
+
+  const error = await assertRejects(() => readManifest(store, backup), Error);
+
+  await assertWording(t, error.message);
 });

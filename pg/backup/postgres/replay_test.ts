@@ -1,4 +1,6 @@
-import { assertEquals } from "@std/assert";
+// Tests how the WAL replay of a restore tells a kill from outside, as by the OOM killer, from a failure of PostgreSQL.
+
+import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { withTempDirectory } from "../../../tests/kits/base/directory.ts";
 import type { RestorePlan } from "../archive/mod.ts";
@@ -6,8 +8,8 @@ import { runReplay } from "./replay.ts";
 import type { TemporaryServerOptions } from "./temporary_server.ts";
 import type { WalFeed } from "./wal_feed.ts";
 
-/** Replays with a shell script in place of PostgreSQL. Returns the kind of the result, or the name of the error. */
-function replayWith(script: string): Promise<string> {
+/** Replays with a shell script in place of the `postgres` program. The stubs have only what the replay reads. */
+function replayWith(script: string): ReturnType<typeof runReplay> {
   return withTempDirectory(async (directory) => {
     await Deno.writeTextFile(join(directory, "postgres"), `#!/bin/sh\ncd ${directory}\n${script}\n`, { mode: 0o755 });
     await Deno.mkdir(join(directory, "global"));
@@ -24,34 +26,50 @@ function replayWith(script: string): Promise<string> {
       signal: new AbortController().signal,
     } as unknown as TemporaryServerOptions;
 
-    const replay = runReplay(plan, "postgres", destination, feed, { kind: "latest" });
-    return await replay.then(({ kind }) => kind, ({ name }) => name);
+    return await runReplay(plan, "postgres", destination, feed, { kind: "latest" });
   });
 }
+
+const KILL_ITSELF = "kill -KILL $$";
+/** The server reports in its PID file that recovery has ended. */
+const REPORT_READY = "echo ready >postmaster.pid";
 
 function logAndExit(line: string): string {
   return `echo '${line}' >&2; exit 1`;
 }
 
 Deno.test("a replay reports that its postmaster was killed", async () => {
-  assertEquals(await replayWith("kill -KILL $$"), "ProcessKilled");
+  const error = await assertRejects(() => replayWith(KILL_ITSELF), Error);
+
+  assertEquals(error.name, "ProcessKilled");
 });
 
 Deno.test("a replay reports that its startup process was killed", async () => {
   const script = logAndExit("LOG:  startup process (PID 7) was terminated by signal 9: Killed");
 
-  assertEquals(await replayWith(script), "ProcessKilled");
+  const error = await assertRejects(() => replayWith(script), Error);
+
+  assertEquals(error.name, "ProcessKilled");
 });
 
 Deno.test("a replay that is killed after the promotion reports the kill, not the failed connection", async () => {
-  assertEquals(await replayWith("echo ready >postmaster.pid; kill -KILL $$"), "ProcessKilled");
+  const error = await assertRejects(() => replayWith(`${REPORT_READY}; ${KILL_ITSELF}`), Error);
+
+  assertEquals(error.name, "ProcessKilled");
 });
 
-Deno.test("a crash, or a restore_command that aborts recovery, does not count as a kill", async () => {
-  const crash = "LOG:  startup process (PID 7) was terminated by signal 11: Segmentation fault";
-  const abort = 'FATAL:  could not restore file "x" from archive: child process was terminated by signal 9: Killed';
+Deno.test("a crash of the startup process does not count as a kill", async () => {
+  const script = logAndExit("LOG:  startup process (PID 7) was terminated by signal 11: Segmentation fault");
 
-  const results = [await replayWith(logAndExit(crash)), await replayWith(logAndExit(abort))];
+  const result = await replayWith(script);
 
-  assertEquals(results, ["exited", "exited"]);
+  assertEquals(result.kind, "exited");
+});
+
+Deno.test("a restore_command that aborts recovery does not count as a kill", async () => {
+  const line = 'FATAL:  could not restore file "x" from archive: child process was terminated by signal 9: Killed';
+
+  const result = await replayWith(logAndExit(line));
+
+  assertEquals(result.kind, "exited");
 });

@@ -6,9 +6,13 @@ import { withRetries } from "./retries.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("withRetries() retries an unavailable repository for a limited time, and no other error", async (t) => {
+const MINUTE_MS = 60_000;
+const KEYS = ["a"];
+
+/** A clock that starts at 0, and jumps ahead instead of waiting. */
+function createInstantClock(): Clock {
   let nowMs = 0;
-  const clock: Clock = {
+  return {
     nowMs: () => nowMs,
     after(delayMs, run): Timer {
       nowMs += delayMs;
@@ -16,25 +20,39 @@ Deno.test("withRetries() retries an unavailable repository for a limited time, a
       return { cancel: () => {} };
     },
   };
+}
 
-  // Lists a repository that fails with `error` for the first `forMs` of fake time.
-  const list = (error: Error, forMs: number): Promise<string[]> => {
-    nowMs = 0;
-    const call = <T>(value: T): Promise<T> => nowMs < forMs ? Promise.reject(error) : Promise.resolve(value);
-    const store: ObjectStore = {
-      create: () => call("created"),
-      read: () => call(null),
-      list: () => call(["a"]),
-      remove: () => call(undefined),
-    };
-    return withRetries(store, { signal: new AbortController().signal, onProgress: () => {} }, clock).list("");
+/** Lists, with retries, a backup repository that fails with `error` during the first `forMs`. */
+function listDuringOutage(error: Error, { forMs }: { forMs: number }): Promise<string[]> {
+  const clock = createInstantClock();
+  const respond = <T>(value: T): Promise<T> => clock.nowMs() < forMs ? Promise.reject(error) : Promise.resolve(value);
+  const store: ObjectStore = {
+    create: () => respond("created"),
+    read: () => respond(null),
+    list: () => respond(KEYS),
+    remove: () => respond(undefined),
   };
+  return withRetries(store, { signal: new AbortController().signal, onProgress: () => {} }, clock).list("");
+}
 
-  assertEquals(await list(new RepositoryUnavailable("No answer"), 600_000), ["a"]);
-  await assertWording(
-    t,
-    (await assertRejects(() => list(new RepositoryUnavailable("No answer"), Infinity), RepositoryUnavailable)).message,
-  );
-  await assertRejects(() => list(new ArchiveDamage("Damaged"), 1), ArchiveDamage);
-  await assertRejects(() => list(new Error("Wrong secret"), 1), Error, "Wrong secret");
+Deno.test("withRetries() outlasts a repository that is unavailable for ten minutes", async () => {
+  const keys = await listDuringOutage(new RepositoryUnavailable("No answer"), { forMs: 10 * MINUTE_MS });
+
+  assertEquals(keys, KEYS);
+});
+
+Deno.test("withRetries() gives up on a repository that stays unavailable", async (t) => {
+  const outage = new RepositoryUnavailable("No answer");
+
+  const error = await assertRejects(() => listDuringOutage(outage, { forMs: Infinity }), RepositoryUnavailable);
+
+  await assertWording(t, error.message);
+});
+
+Deno.test("withRetries() retries no other error", async () => {
+  // A single retry would succeed.
+  const briefly = { forMs: 1 };
+
+  await assertRejects(() => listDuringOutage(new ArchiveDamage("Damaged"), briefly), ArchiveDamage);
+  await assertRejects(() => listDuringOutage(new Error("Wrong secret"), briefly), Error, "Wrong secret");
 });
