@@ -1,34 +1,45 @@
-// Tests the deadlines that `failoverDeadlines()` derives from the election timeout and `failover_timeout`.
-//
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Tests the deadlines that `failoverDeadlines()` derives from the Raft election timeout and `failover_timeout`.
 
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals, assertGreaterOrEqual } from "@std/assert";
 import { failoverDeadlines } from "./deadlines.ts";
 
-Deno.test("every step of a takeover gets at least failover_timeout (R39)", () => {
-  for (const failoverMs of [1000, 5000, 600_000]) {
-    const deadlines = failoverDeadlines(1000, failoverMs);
-    const steps = [
-      deadlines.promotionMs,
-      deadlines.takeoverNoProgressMs,
-      deadlines.slowBarrierMs,
-      deadlines.restartMs,
-      deadlines.walFetchMs,
-    ];
+const ELECTION_MS = 1000;
 
-    assert(Math.min(...steps) >= failoverMs);
+Deno.test("every step of becoming the primary gets at least failover_timeout (R39)", () => {
+  for (const failoverMs of [1000, 5000, 600_000]) {
+    const deadlines = failoverDeadlines(ELECTION_MS, failoverMs);
+
+    assertGreaterOrEqual(deadlines.promotionMs, failoverMs);
+    assertGreaterOrEqual(deadlines.takeoverNoProgressMs, failoverMs);
+    assertGreaterOrEqual(deadlines.slowBarrierMs, failoverMs);
+    assertGreaterOrEqual(deadlines.restartMs, failoverMs);
+    assertGreaterOrEqual(deadlines.walFetchMs, failoverMs);
   }
 });
 
-Deno.test("self-fencing and the grace period follow failover_timeout, and leave time for an election (R8, R28)", () => {
-  const cases = [
-    { electionMs: 1000, failoverMs: 1000, expected: [3000, 3000] },
-    { electionMs: 1000, failoverMs: 10_000, expected: [12_000, 10_000] },
-    { electionMs: 5000, failoverMs: 1000, expected: [15_000, 15_000] },
-  ];
+Deno.test("an isolated primary rejects clients after failover_timeout plus two election timeouts (R28)", () => {
+  for (const failoverMs of [1000, 10_000]) {
+    assertEquals(failoverDeadlines(ELECTION_MS, failoverMs).fenceMs, failoverMs + 2 * ELECTION_MS);
+  }
+});
 
-  for (const { electionMs, failoverMs, expected } of cases) {
-    const { fenceMs, agentGraceMs } = failoverDeadlines(electionMs, failoverMs);
-    assertEquals([fenceMs, agentGraceMs], expected);
+Deno.test("an isolated primary waits at least three election timeouts before it rejects clients (R28)", () => {
+  const electionMs = 5000;
+  const failoverMs = 1000;
+
+  assertEquals(failoverDeadlines(electionMs, failoverMs).fenceMs, 3 * electionMs);
+});
+
+Deno.test("PostgreSQL may outlive its pgraft process by failover_timeout (R8)", () => {
+  const failoverMs = 10_000;
+
+  assertEquals(failoverDeadlines(ELECTION_MS, failoverMs).agentGraceMs, failoverMs);
+});
+
+Deno.test("PostgreSQL may outlive its pgraft process by at least three election timeouts (R8)", () => {
+  const failoverMs = 1000;
+
+  for (const electionMs of [1000, 5000]) {
+    assertEquals(failoverDeadlines(electionMs, failoverMs).agentGraceMs, 3 * electionMs);
   }
 });

@@ -1,86 +1,141 @@
-// Tests how WAL positions relate to the history of epochs. `grantAt(n)` is the grant of epoch n.
+// Tests how a node's WAL relates to the history of the cluster.
 //
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// An epoch is the term of one primary, and a position is an epoch and an LSN. The "grant" of an epoch records the
+// parent epoch and the LSN at which it forks from that. By default, `grantAt(n)` forks from epoch n - 1 at LSN
+// 100 * (n - 1). Most tests use this history:
+//
+//     LSN      0       100     150     200
+//     epoch 1  ---------+------>
+//     epoch 2           +-------+-------+------>
+//     epoch 3                   |       +------>
+//     epoch 4                   +------>
 
 import { assert, assertEquals } from "@std/assert";
-import { copy, grantAt, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { copy as dataDirOf, grantAt, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { comparePositions, isBeyondBranch, positionOf, relationTo } from "./lineage.ts";
 
-/** Epoch 2 forks from 1 at LSN 100, and 3 from 2 at 200. Epoch 4 forks from 2 at 150. */
 const STATE = openState({
   grants: [
     grantAt(1),
-    grantAt(2),
-    grantAt(3, { winner: copy(3) }),
-    grantAt(4, { parent: 2, startLsn: 150, winner: copy(2) }),
+    grantAt(2, { parent: 1, startLsn: 100 }),
+    grantAt(3, { parent: 2, startLsn: 200, winner: dataDirOf(3) }),
+    grantAt(4, { parent: 2, startLsn: 150, winner: dataDirOf(2) }),
   ],
 });
 
-Deno.test("a position belongs to the epoch in which its WAL was written (R14)", () => {
-  const epochAt = (followed: number, lsn: number): number => positionOf(STATE, followed, lsn).epoch;
-  assertEquals([epochAt(3, 201), epochAt(3, 200), epochAt(3, 101)], [3, 2, 2]);
-  assertEquals([epochAt(3, 100), epochAt(3, 1), epochAt(1, 900)], [1, 1, 1]);
-  assertEquals([epochAt(4, 151), epochAt(4, 150)], [4, 2]);
+/** The epoch that wrote the WAL up to `lsn`, on a node that follows the epoch `following`. */
+function epochOf({ following, lsn }: { following: number; lsn: number }, state = STATE): number {
+  return positionOf(state, following, lsn).epoch;
+}
+
+Deno.test("positionOf() assigns WAL after the fork to the epoch that the node follows (R14)", () => {
+  assertEquals(epochOf({ following: 3, lsn: 201 }), 3);
+  assertEquals(epochOf({ following: 4, lsn: 151 }), 4);
+  assertEquals(epochOf({ following: 1, lsn: 900 }), 1);
 });
 
-Deno.test("a position moves to the later epoch when a promotion forks earlier than was granted (R17)", () => {
-  const provisional = openState({ grants: [grantAt(1), grantAt(2, { promoted: false })] });
-  assertEquals(positionOf(provisional, 2, 95).epoch, 1);
-
-  const real = openState({ grants: [grantAt(1), grantAt(2, { startLsn: 90 })] });
-  assertEquals(positionOf(real, 2, 95).epoch, 2);
+Deno.test("positionOf() assigns WAL up to the fork to the ancestor that wrote it (R14)", () => {
+  assertEquals(epochOf({ following: 3, lsn: 200 }), 2);
+  assertEquals(epochOf({ following: 3, lsn: 101 }), 2);
+  assertEquals(epochOf({ following: 3, lsn: 100 }), 1);
+  assertEquals(epochOf({ following: 3, lsn: 1 }), 1);
+  assertEquals(epochOf({ following: 4, lsn: 150 }), 2);
 });
 
-Deno.test("the epoch of a position counts before its LSN (R14)", () => {
-  const later = { epoch: 3, lsn: 10 };
-  assert(comparePositions(later, { epoch: 2, lsn: 900 }) > 0);
-  assert(comparePositions({ epoch: 2, lsn: 900 }, later) < 0);
-  assert(comparePositions({ epoch: 3, lsn: 11 }, later) > 0);
-  assertEquals(comparePositions(later, later), 0);
+Deno.test("positionOf() moves WAL to the later epoch when a promotion forks earlier than was granted (R17)", () => {
+  const beforePromotion = openState({ grants: [grantAt(1), grantAt(2, { startLsn: 100, promoted: false })] });
+  const afterPromotion = openState({ grants: [grantAt(1), grantAt(2, { startLsn: 90 })] });
+
+  assertEquals(epochOf({ following: 2, lsn: 95 }, beforePromotion), 1);
+  assertEquals(epochOf({ following: 2, lsn: 95 }, afterPromotion), 2);
 });
 
-Deno.test("relationTo() classifies a position as a prefix of an epoch's history, diverged or unknown (R29)", () => {
-  // Each position is an epoch and an LSN, followed by the epoch that it is compared with.
-  const cases = [
-    { position: [1, 100, 3], expected: { kind: "prefix" } },
-    { position: [1, 101, 3], expected: { kind: "diverged", sinceLsn: 100, from: 1 } },
-    { position: [2, 200, 3], expected: { kind: "prefix" } },
-    { position: [2, 201, 3], expected: { kind: "diverged", sinceLsn: 200, from: 2 } },
-    { position: [3, 999, 3], expected: { kind: "prefix" } },
-    // The position's epoch is on another branch.
-    { position: [3, 250, 4], expected: { kind: "diverged", sinceLsn: 150, from: 2 } },
-    { position: [4, 160, 3], expected: { kind: "diverged", sinceLsn: 150, from: 2 } },
-    { position: [2, 150, 4], expected: { kind: "prefix" } },
-    { position: [9, 150, 4], expected: { kind: "unknown" } },
-  ] as const;
-
-  for (const { position: [epoch, lsn, to], expected } of cases) {
-    assertEquals(relationTo(STATE, { epoch, lsn }, to), expected, `${epoch} ${lsn}`);
-  }
+Deno.test("comparePositions() ranks a later epoch above a higher LSN (R14)", () => {
+  assert(comparePositions({ epoch: 3, lsn: 10 }, { epoch: 2, lsn: 900 }) > 0);
+  assert(comparePositions({ epoch: 2, lsn: 900 }, { epoch: 3, lsn: 10 }) < 0);
 });
 
-Deno.test("a lost epoch that ends before the fork point is not a prefix of the history (R29)", () => {
-  // Epoch 2 wrote 101 to 120; epoch 3 went off from epoch 1 at 130.
-  const state = openState({ grants: [grantAt(1), grantAt(2), grantAt(3, { parent: 1, startLsn: 130 })] });
-  assertEquals(relationTo(state, { epoch: 2, lsn: 120 }, 3), { kind: "diverged", sinceLsn: 100, from: 1 });
+Deno.test("comparePositions() ranks positions of one epoch by LSN (R14)", () => {
+  assert(comparePositions({ epoch: 3, lsn: 11 }, { epoch: 3, lsn: 10 }) > 0);
+  assertEquals(comparePositions({ epoch: 3, lsn: 10 }, { epoch: 3, lsn: 10 }), 0);
 });
 
-Deno.test("data from before the remembered grants is unknown, so it is cloned (R29)", () => {
+/** How WAL that ends at a position relates to the history of the epoch `to`. */
+function relationOf(
+  position: { epoch: number; lsn: number },
+  { to, state = STATE }: { to: number; state?: typeof STATE },
+): ReturnType<typeof relationTo> {
+  return relationTo(state, position, to);
+}
+
+Deno.test("relationTo() calls an ancestor's WAL up to the fork a prefix (R29)", () => {
+  assertEquals(relationOf({ epoch: 1, lsn: 100 }, { to: 3 }), { kind: "prefix" });
+  assertEquals(relationOf({ epoch: 2, lsn: 200 }, { to: 3 }), { kind: "prefix" });
+  assertEquals(relationOf({ epoch: 2, lsn: 150 }, { to: 4 }), { kind: "prefix" });
+});
+
+Deno.test("relationTo() calls any WAL of the epoch itself a prefix (R29)", () => {
+  assertEquals(relationOf({ epoch: 3, lsn: 999 }, { to: 3 }), { kind: "prefix" });
+});
+
+Deno.test("relationTo() calls an ancestor's WAL past the fork diverged (R29)", () => {
+  assertEquals(relationOf({ epoch: 1, lsn: 101 }, { to: 3 }), { kind: "diverged", sinceLsn: 100, from: 1 });
+  assertEquals(relationOf({ epoch: 2, lsn: 201 }, { to: 3 }), { kind: "diverged", sinceLsn: 200, from: 2 });
+});
+
+Deno.test("relationTo() calls WAL of another branch diverged since the earlier of the two forks (R29)", () => {
+  assertEquals(relationOf({ epoch: 3, lsn: 250 }, { to: 4 }), { kind: "diverged", sinceLsn: 150, from: 2 });
+  assertEquals(relationOf({ epoch: 4, lsn: 160 }, { to: 3 }), { kind: "diverged", sinceLsn: 150, from: 2 });
+});
+
+Deno.test("relationTo() calls WAL of another branch diverged even if it ends before the later fork (R29)", () => {
+  const state = openState({
+    grants: [grantAt(1), grantAt(2, { parent: 1, startLsn: 100 }), grantAt(3, { parent: 1, startLsn: 130 })],
+  });
+
+  assertEquals(relationOf({ epoch: 2, lsn: 120 }, { to: 3, state }), { kind: "diverged", sinceLsn: 100, from: 1 });
+});
+
+Deno.test("relationTo() cannot place an epoch that was never granted (R29)", () => {
+  assertEquals(relationOf({ epoch: 9, lsn: 150 }, { to: 4 }), { kind: "unknown" });
+});
+
+Deno.test("relationTo() sees no further back than the parent of the oldest remembered grant (R29)", () => {
   const state = openState({ grants: [grantAt(3), grantAt(4)] });
-  assertEquals(relationTo(state, { epoch: 1, lsn: 50 }, 4).kind, "unknown");
-  assertEquals(relationTo(state, { epoch: 2, lsn: 50 }, 4).kind, "prefix");
-  assertEquals(positionOf(state, 4, 50), { epoch: 2, lsn: 50 });
+
+  assertEquals(relationOf({ epoch: 2, lsn: 50 }, { to: 4, state }), { kind: "prefix" });
+  assertEquals(relationOf({ epoch: 1, lsn: 50 }, { to: 4, state }), { kind: "unknown" });
 });
 
-Deno.test("isBeyondBranch() detects WAL of an older timeline past the fork point (R17)", () => {
-  const timelines = STATE.grants.map(({ timeline }) => timeline);
-  const isBeyond = (grant: number, lsn: number, epoch = 3): boolean =>
-    isBeyondBranch(STATE, epoch, timelines[grant - 1] ?? 0, lsn);
+Deno.test("positionOf() assigns old WAL to the parent of the oldest remembered grant (R29)", () => {
+  const state = openState({ grants: [grantAt(3), grantAt(4)] });
+  const following = 4;
 
-  assertEquals([isBeyond(1, 100), isBeyond(1, 101)], [false, true]);
-  assertEquals([isBeyond(2, 200), isBeyond(2, 201)], [false, true]);
-  assertEquals([isBeyond(2, 151, 4), isBeyond(3, 900)], [true, false]);
+  assertEquals(positionOf(state, following, 50), { epoch: 2, lsn: 50 });
+});
 
-  const unpromoted = { ...STATE, grants: [grantAt(1), grantAt(2, { promoted: false })] };
-  assertEquals(isBeyondBranch(unpromoted, 2, timelines[0] ?? 0, 101), false);
+/** Whether WAL on the timeline of a position's epoch has passed the fork that leads to the epoch `towards`. */
+function isPastFork({ epoch, lsn, towards }: { epoch: number; lsn: number; towards: number }, state = STATE): boolean {
+  return isBeyondBranch(state, towards, grantAt(epoch).timeline, lsn);
+}
+
+Deno.test("isBeyondBranch() detects WAL of an older timeline past the fork (R17)", () => {
+  assertEquals(isPastFork({ epoch: 1, lsn: 101, towards: 3 }), true);
+  assertEquals(isPastFork({ epoch: 2, lsn: 201, towards: 3 }), true);
+  assertEquals(isPastFork({ epoch: 2, lsn: 151, towards: 4 }), true);
+});
+
+Deno.test("isBeyondBranch() accepts WAL of an older timeline that ends at the fork (R17)", () => {
+  assertEquals(isPastFork({ epoch: 1, lsn: 100, towards: 3 }), false);
+  assertEquals(isPastFork({ epoch: 2, lsn: 200, towards: 3 }), false);
+});
+
+Deno.test("isBeyondBranch() accepts any WAL of the epoch's own timeline (R17)", () => {
+  assertEquals(isPastFork({ epoch: 3, lsn: 900, towards: 3 }), false);
+});
+
+Deno.test("isBeyondBranch() ignores a fork until the promotion has made it final (R17)", () => {
+  const beforePromotion = openState({ grants: [grantAt(1), grantAt(2, { startLsn: 100, promoted: false })] });
+
+  assertEquals(isPastFork({ epoch: 1, lsn: 101, towards: 2 }, beforePromotion), false);
 });

@@ -1,12 +1,16 @@
-// Tests sync rules: which sealed members cover them, and how they map to synchronous_standby_names.
+// Tests sync rules, which keep a failover from losing commits.
 //
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. `copy(id)`
-// identifies a node's data directory (incarnation 10 * id by default), and `rule(standbys, k)` is a sync rule. The
-// protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// - A sync rule says that a primary acknowledges a commit once k of its standbys have flushed it.
+// - A rule names data directories, not nodes. A clone gives a node a new one.
+// - An epoch is the term of one primary. It is "granted" to a node, and "opens" when that node accepts clients.
+// - In a failover, a node "seals": it stops following the old primary, and reports where its WAL ends (its position).
+// - Sealed nodes "cover" a rule if they are certain to have every commit that was acknowledged under it.
+//
+// Unless a test says otherwise, a rule is number 1, and belongs to epoch 1, whose primary is node 1.
 
 import { assert, assertEquals } from "@std/assert";
 import {
-  copy,
+  copy as dataDirOf,
   grantAt,
   grantedState,
   member,
@@ -14,7 +18,7 @@ import {
   openState,
   rule,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import type { SealedAt } from "./epoch.ts";
+import type { SealedAt, SyncRule } from "./epoch.ts";
 import type { DataDirId } from "./identifiers.ts";
 import { applicationName, parseApplicationName, PLACEHOLDER_LIST, synchronousStandbyNames } from "./names.ts";
 import {
@@ -28,192 +32,275 @@ import {
   transitionalRules,
   uncoveredRules,
 } from "./rules.ts";
-import type { ClusterState } from "./state.ts";
-
-function sealed(dataDir: DataDirId): SealedAt {
-  return { ...dataDir, position: { epoch: 1, lsn: 1 } };
+/** A rule that requires `k` of the standbys, like `ANY k (...)` in synchronous_standby_names. */
+function anyOf(k: number, standbys: readonly (number | DataDirId)[], patch: Partial<SyncRule> = {}): SyncRule {
+  return rule(standbys, k, patch);
 }
 
-Deno.test("a rule is covered by its primary, or when fewer than k are unsealed (R2)", () => {
-  const cases = [
-    { standbys: [], required: 0, sealedIds: [], expected: false },
-    { standbys: [], required: 0, sealedIds: [2, 3], expected: false },
-    { standbys: [], required: 0, sealedIds: [1], expected: true },
-    { standbys: [2, 3], required: 1, sealedIds: [1], expected: true },
-    { standbys: [2, 3], required: 1, sealedIds: [2], expected: false },
-    { standbys: [2, 3], required: 1, sealedIds: [2, 3], expected: true },
-    { standbys: [2], required: 1, sealedIds: [2], expected: true },
-    { standbys: [2, 3, 4, 5], required: 2, sealedIds: [2, 3], expected: false },
-    { standbys: [2, 3, 4, 5], required: 2, sealedIds: [2, 3, 4], expected: true },
-    { standbys: [2, 3, 4, 5], required: 2, sealedIds: [2, 3, 6], expected: false },
-  ];
+/** The data directory that a node has after a clone. */
+function cloneOf(id: number): DataDirId {
+  return { id, incarnation: dataDirOf(id).incarnation + 1 };
+}
 
-  for (const { standbys, required, sealedIds, expected } of cases) {
-    const text = `${required} of ${standbys} by ${sealedIds}`;
-    const copies = sealedIds.map((id) => sealed(copy(id)));
+/** The seal of a data directory whose WAL ends in `epoch`. */
+function sealOf(dataDir: DataDirId, { epoch } = { epoch: 1 }): SealedAt {
+  return { ...dataDir, position: { epoch, lsn: 1 } };
+}
 
-    assertEquals(isCovered(rule(standbys, required), copies), expected, text);
+function sealedNodes(...ids: number[]): SealedAt[] {
+  return ids.map((id) => sealOf(dataDirOf(id)));
+}
+
+function numbersOf(rules: readonly SyncRule[]): number[] {
+  return rules.map(({ number }) => number);
+}
+
+const COMMITS_ALONE = anyOf(0, []);
+/** Makes a rule the second one, and that of node 2 as the primary of epoch 2. */
+const OF_EPOCH_2 = { number: 2, epoch: 2, primary: dataDirOf(2) };
+
+Deno.test("a rule is covered by its primary (R2)", () => {
+  assert(isCovered(anyOf(1, [2, 3]), sealedNodes(1)));
+  assert(isCovered(COMMITS_ALONE, sealedNodes(1)));
+});
+
+Deno.test("a rule that requires no standby is not covered without its primary (R2)", () => {
+  assert(!isCovered(COMMITS_ALONE, []));
+  assert(!isCovered(COMMITS_ALONE, sealedNodes(2, 3)));
+});
+
+Deno.test("a rule is covered when fewer than k of its standbys are unsealed (R2)", () => {
+  assert(isCovered(anyOf(1, [2, 3]), sealedNodes(2, 3)));
+  assert(isCovered(anyOf(1, [2]), sealedNodes(2)));
+  assert(isCovered(anyOf(2, [2, 3, 4, 5]), sealedNodes(2, 3, 4)));
+});
+
+Deno.test("a rule is not covered while k of its standbys are unsealed (R2)", () => {
+  assert(!isCovered(anyOf(1, [2, 3]), sealedNodes(2)));
+  assert(!isCovered(anyOf(2, [2, 3, 4, 5]), sealedNodes(2, 3)));
+});
+
+Deno.test("a node that a rule does not name does not help to cover it (R2)", () => {
+  assert(!isCovered(anyOf(2, [2, 3, 4, 5]), sealedNodes(2, 3, 6)));
+});
+
+Deno.test("a clone does not stand in for the data directory that a rule names (R3)", () => {
+  assert(!isCovered(anyOf(1, [2, 3]), [sealOf(cloneOf(2)), sealOf(dataDirOf(3))]));
+  assert(!isCovered(anyOf(1, [2, 3]), [sealOf(cloneOf(1))]));
+  assert(!isCovered(COMMITS_ALONE, [sealOf(cloneOf(1))]));
+});
+
+Deno.test("a standby without a position helps to cover only an epoch that it surely never followed (R2, R3)", () => {
+  const ruleOfEpoch2 = anyOf(1, [2, 3], { number: 2, epoch: 2 });
+  const isCoveredWith = (seal: SealedAt): boolean => isCovered(ruleOfEpoch2, [...sealedNodes(3), seal]);
+
+  assert(isCoveredWith({ ...dataDirOf(2), position: null, followed: 1 }));
+  assert(!isCoveredWith({ ...dataDirOf(2), position: null, followed: 2 }));
+  assert(!isCoveredWith({ ...dataDirOf(2), position: null }));
+  assert(!isCoveredWith({ ...cloneOf(2), position: null, followed: 1 }));
+});
+
+Deno.test("a primary without a position does not cover its rule (R2)", () => {
+  const ruleOfEpoch2 = anyOf(1, [2, 3], { number: 2, epoch: 2 });
+
+  assert(!isCovered(ruleOfEpoch2, [{ ...dataDirOf(1), position: null, followed: 1 }]));
+});
+
+/** Node 2 was granted epoch 2, so it had every commit of rule 1. That rule is still in effect. */
+const AFTER_GRANT_TO_NODE_2 = openState({
+  grants: [grantAt(1), grantAt(2, { winner: dataDirOf(2) })],
+  rules: [anyOf(1, [2, 3])],
+});
+
+Deno.test("the node that was granted a later epoch covers the earlier rules alone (R1, R2)", () => {
+  assertEquals(uncoveredRules(AFTER_GRANT_TO_NODE_2, sealedNodes(2)), []);
+});
+
+Deno.test("a later grant covers nothing once its node has lost its position or was cloned (R2, R3)", () => {
+  const withoutPosition = { ...dataDirOf(2), position: null, followed: 2 };
+
+  assertEquals(numbersOf(uncoveredRules(AFTER_GRANT_TO_NODE_2, [withoutPosition])), [1]);
+  assertEquals(numbersOf(uncoveredRules(AFTER_GRANT_TO_NODE_2, [sealOf(cloneOf(2))])), [1]);
+});
+
+Deno.test("a clone covers an earlier rule only if it has WAL of a later epoch (R1, R2)", () => {
+  assertEquals(numbersOf(uncoveredRules(AFTER_GRANT_TO_NODE_2, [sealOf(cloneOf(3), { epoch: 2 })])), []);
+  assertEquals(numbersOf(uncoveredRules(AFTER_GRANT_TO_NODE_2, [sealOf(cloneOf(3), { epoch: 1 })])), [1]);
+});
+
+Deno.test("uncoveredRules() checks every rule in effect (R1)", () => {
+  const state = openState({ rules: [anyOf(1, [2, 3]), anyOf(1, [1, 3], OF_EPOCH_2)] });
+
+  assertEquals(numbersOf(uncoveredRules(state, sealedNodes(1, 3))), []);
+  assertEquals(numbersOf(uncoveredRules(state, sealedNodes(2, 3))), []);
+  assertEquals(numbersOf(uncoveredRules(state, sealedNodes(1))), [2]);
+  assertEquals(numbersOf(uncoveredRules(state, sealedNodes(3))), [1, 2]);
+});
+
+// Walsenders reload at different times. So during a change of the rule, PostgreSQL may combine the smaller k with the
+// standbys of both rules. That combination is the "transitional" rule.
+
+/** The k of each rule, transitional or not, that the sealed nodes do not cover. */
+function uncoveredKs(rules: readonly SyncRule[], sealed: readonly SealedAt[]): number[] {
+  return uncoveredRules(openState({ rules }), sealed).map(({ required }) => required);
+}
+
+Deno.test("while a standby leaves the rule, the transitional rule must be covered too (R18)", () => {
+  const rules = [anyOf(2, [2, 3, 4]), anyOf(1, [3, 4], { number: 2 })];
+
+  assertEquals(uncoveredKs(rules, sealedNodes(3, 4)), [1]);
+  assertEquals(uncoveredKs(rules, sealedNodes(2, 3, 4)), []);
+  assertEquals(uncoveredKs(rules, sealedNodes(1)), []);
+});
+
+Deno.test("while a standby joins the rule, the transitional rule must be covered too (R18)", () => {
+  const rules = [anyOf(1, [2, 3]), anyOf(2, [2, 3, 4], { number: 2 })];
+
+  assertEquals(uncoveredKs(rules, sealedNodes(2, 3)), [1]);
+  assertEquals(uncoveredKs(rules, sealedNodes(2, 3, 4)), []);
+});
+
+Deno.test("no transitional rule arises from a rule that requires no standby (R18)", () => {
+  assertEquals(transitionalRules([anyOf(1, [2, 3]), { ...COMMITS_ALONE, number: 2 }]), []);
+});
+
+Deno.test("no transitional rule arises between rules of different epochs (R18)", () => {
+  assertEquals(transitionalRules([anyOf(1, [2, 3]), anyOf(1, [2, 3], { number: 2, epoch: 2 })]), []);
+});
+
+Deno.test("the rule of a later epoch leaves an earlier transitional rule in effect (R18)", () => {
+  const changing = [anyOf(2, [2, 3, 4]), anyOf(1, [3, 4], { number: 2 })];
+  const later = anyOf(1, [4], { number: 3, epoch: 2, primary: dataDirOf(3) });
+
+  const transitional = transitionalRules([...changing, later]);
+
+  assertEquals(transitional.map(({ epoch, required }) => ({ epoch, required })), [{ epoch: 1, required: 1 }]);
+});
+
+/** Which of the nodes 2 to 4 must reconnect, because their walsenders may still apply the rule `from`. */
+function reconnectingNodes({ from, to }: { from: SyncRule; to: SyncRule }): number[] {
+  const newRule = { ...to, number: 2 };
+  const state = openState({ rules: [from, newRule] });
+  return [2, 3, 4].filter((id) => mustReconnect(state, newRule, dataDirOf(id)));
+}
+
+Deno.test("no standby must reconnect for the first rule (R18)", () => {
+  const first = anyOf(1, [2, 3]);
+  const state = openState({ rules: [first] });
+
+  for (const id of [2, 3, 4]) assert(!mustReconnect(state, first, dataDirOf(id)));
+});
+
+Deno.test("a standby that leaves the rule must reconnect (R18)", () => {
+  assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: anyOf(1, [2]) }), [3]);
+  assertEquals(reconnectingNodes({ from: anyOf(2, [2, 3, 4]), to: anyOf(1, [3, 4]) }), [2]);
+});
+
+Deno.test("all standbys must reconnect when one joins the rule only if k grows (R18)", () => {
+  assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: anyOf(1, [2, 3, 4]) }), []);
+  assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: anyOf(2, [2, 3, 4]) }), [2, 3, 4]);
+});
+
+Deno.test("no standby must reconnect for a rule that requires none (R18)", () => {
+  assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: COMMITS_ALONE }), []);
+});
+
+Deno.test("no standby must reconnect because of an earlier epoch's rule (R18)", () => {
+  assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: anyOf(1, [4], OF_EPOCH_2) }), []);
+});
+
+Deno.test("k is half the number of nodes, rounded down (R6)", () => {
+  const kByNodeCount = { 1: 0, 2: 1, 3: 1, 4: 2, 5: 2, 6: 3, 7: 3 };
+
+  for (const [nodeCount, k] of Object.entries(kByNodeCount)) {
+    const nodes = Array.from({ length: Number(nodeCount) }, (_, index) => member(index + 1));
+
+    assertEquals(requiredStandbyCount(openState({ members: membersById(...nodes) })), k);
   }
 });
 
-Deno.test("a new incarnation of a data directory does not cover a rule that names the old one (R3)", () => {
-  const sealedStandbys = [sealed(copy(2, 21)), sealed(copy(3))];
-  assertEquals(isCovered(rule([2, 3], 1), sealedStandbys), false);
-  assertEquals(isCovered(rule([2, 3], 1), [sealed(copy(1, 11))]), false);
-  assertEquals(isCovered(rule([], 0), [sealed(copy(1, 11))]), false);
+Deno.test("k ignores nodes that are tagged nosync, are leaving, or have yet to catch up (R6)", () => {
+  const members = membersById(
+    member(1),
+    member(2, { tags: { nosync: true } }),
+    member(3, { leaving: true }),
+    member(4, { counted: false }),
+  );
+
+  assertEquals(requiredStandbyCount(openState({ members })), 0);
 });
 
-Deno.test("a sealed data directory without a position covers the epochs that it was never told to follow (R2, R3)", () => {
-  const second = rule([2, 3], 1, { number: 2, epoch: 2 });
-  const withoutPosition = (dataDir: DataDirId, followed?: number): SealedAt =>
-    followed === undefined ? { ...dataDir, position: null } : { ...dataDir, position: null, followed };
-  const three = sealed(copy(3));
-
-  assert(isCovered(second, [three, withoutPosition(copy(2), 1)]));
-  assertEquals(isCovered(second, [three, withoutPosition(copy(2), 2)]), false);
-  assertEquals(isCovered(second, [three, withoutPosition(copy(2))]), false);
-  assertEquals(isCovered(second, [three, withoutPosition(copy(2, 21), 1)]), false);
-  // Without a position, it covers a rule neither as its primary nor as the winner of a later grant.
-  assertEquals(isCovered(second, [withoutPosition(copy(1), 1)]), false);
-
-  const passed = openState({ grants: [grantAt(1), grantAt(2, { winner: copy(2) })], rules: [rule([2, 3], 1)] });
-  assertEquals(uncoveredRules(passed, [withoutPosition(copy(2), 2)]).length, 1);
-});
-
-Deno.test("every rule in effect must be covered, even one that the primary may not have applied (R1)", () => {
-  const second = rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) });
-  const state = openState({ rules: [rule([2, 3], 1), second] });
-  const uncovered = (...ids: number[]): number[] =>
-    uncoveredRules(state, ids.map((id) => sealed(copy(id)))).map((dataDir) => dataDir.number);
-
-  assertEquals(uncovered(1, 3), []);
-  assertEquals(uncovered(2, 3), []);
-  assertEquals(uncovered(1), [2]);
-  assertEquals(uncovered(3), [1, 2]);
-});
-
-Deno.test("during a rule change, the smallest k over the standbys of both rules must be covered too (R18)", () => {
-  // Walsenders reload at different times: node 2's may still use the old list while the others use k = 1.
-  const leaving = openState({ rules: [rule([2, 3, 4], 2), rule([3, 4], 1, { number: 2 })] });
-  const uncovered = (state: typeof leaving, ...ids: number[]): number[] =>
-    uncoveredRules(state, ids.map((id) => sealed(copy(id)))).map(({ required }) => required);
-
-  assertEquals(uncovered(leaving, 3, 4), [1]);
-  assertEquals(uncovered(leaving, 2, 3, 4), []);
-  assertEquals(uncovered(leaving, 1), []);
-
-  const joining = openState({ rules: [rule([2, 3], 1), rule([2, 3, 4], 2, { number: 2 })] });
-  assertEquals(uncovered(joining, 2, 3), [1]);
-  assertEquals(uncovered(joining, 2, 3, 4), []);
-  // No transitional rule arises with k = 0, or between rules of different epochs.
-  assertEquals(transitionalRules([rule([2, 3], 1), rule([], 0, { number: 2 })]), []);
-  assertEquals(transitionalRules([rule([2, 3], 1), rule([2, 3], 1, { number: 2, epoch: 2 })]), []);
-
-  // A later epoch that has not opened leaves the transitional rule in effect.
-  const next = rule([4], 1, { number: 3, epoch: 2, primary: copy(3) });
-  const before = [rule([2, 3, 4], 2), rule([3, 4], 1, { number: 2 })];
-
-  assertEquals(transitionalRules([...before, next]).map(({ epoch, required }) => [epoch, required]), [[1, 1]]);
-});
-
-Deno.test("before a barrier, removed standbys must reconnect, and all of them if k grows (R18)", () => {
-  const mustReconnectIds = (...rules: ReturnType<typeof rule>[]): number[] => {
-    const state = openState({ rules });
-    const newest = rules.at(-1);
-    return [2, 3, 4].filter((id) => newest && mustReconnect(state, newest, copy(id)));
-  };
-  const second = { number: 2 };
-
-  assertEquals(mustReconnectIds(rule([2, 3], 1)), []);
-  assertEquals(mustReconnectIds(rule([2, 3], 1), rule([2], 1, second)), [3]);
-  assertEquals(mustReconnectIds(rule([2, 3, 4], 2), rule([3, 4], 1, second)), [2]);
-  assertEquals(mustReconnectIds(rule([2, 3], 1), rule([2, 3, 4], 1, second)), []);
-  assertEquals(mustReconnectIds(rule([2, 3], 1), rule([2, 3, 4], 2, second)), [2, 3, 4]);
-  assertEquals(mustReconnectIds(rule([2, 3], 1), rule([], 0, second)), []);
-
-  const other = { ...second, epoch: 2, primary: copy(2) };
-  assertEquals(mustReconnectIds(rule([2, 3], 1), rule([4], 1, other)), []);
-});
-
-Deno.test("k is half the number of counted members (R6)", () => {
-  const requiredOf = (n: number): number =>
-    requiredStandbyCount(openState({ members: membersById(...Array.from({ length: n }, (_, i) => member(i + 1))) }));
-  assertEquals([1, 2, 3, 4, 5, 6, 7].map(requiredOf), [0, 1, 1, 2, 2, 3, 3]);
-
-  const others = openState({
-    members: membersById(
-      member(1),
-      member(2, { tags: { nosync: true } }),
-      member(3, { leaving: true }),
-      member(4, { counted: false }),
-    ),
-  });
-
-  assertEquals(requiredStandbyCount(others), 0);
+Deno.test("k is 0 in the synchronous mode off (R6)", () => {
   assertEquals(requiredStandbyCount(openState({ mode: "off" })), 0);
 });
 
-Deno.test("synchronousStandbyNames() lists each standby, and pads the list with placeholders up to k (R5, T10)", () => {
-  const names = (standbys: number[], required: number): string => synchronousStandbyNames(rule(standbys, required));
-  assertEquals(names([2, 3], 1), 'ANY 1 ("pgraft_2_k_1", "pgraft_3_u_1")');
-  assertEquals(names([], 1), 'ANY 1 ("pgraft_nobody")');
-  assertEquals(names([2], 2), 'ANY 2 ("pgraft_2_k_1", "pgraft_nobody1")');
-  assertEquals(names([], 2), 'ANY 2 ("pgraft_nobody", "pgraft_nobody1")');
-  assertEquals(names([], 0), "");
+Deno.test("synchronousStandbyNames() names each standby by node, incarnation in base 36, and epoch (R5)", () => {
+  // An incarnation is the number that tells a node's data directories apart.
+  const standbys = [{ id: 2, incarnation: parseInt("k", 36) }, { id: 3, incarnation: parseInt("u", 36) }];
+
+  assertEquals(synchronousStandbyNames(anyOf(1, standbys)), 'ANY 1 ("pgraft_2_k_1", "pgraft_3_u_1")');
+});
+
+Deno.test("synchronousStandbyNames() pads the list up to k with placeholders, which no standby uses (R5, T10)", () => {
+  assertEquals(synchronousStandbyNames(anyOf(1, [])), 'ANY 1 ("pgraft_nobody")');
+  assertEquals(synchronousStandbyNames(anyOf(2, [2])), 'ANY 2 ("pgraft_2_k_1", "pgraft_nobody1")');
+  assertEquals(synchronousStandbyNames(anyOf(2, [])), 'ANY 2 ("pgraft_nobody", "pgraft_nobody1")');
+});
+
+Deno.test("synchronousStandbyNames() is empty for a rule that requires no standby (R5)", () => {
+  assertEquals(synchronousStandbyNames(COMMITS_ALONE), "");
+});
+
+Deno.test("PLACEHOLDER_LIST makes commits wait for a standby that does not exist (T10)", () => {
   assertEquals(PLACEHOLDER_LIST, 'ANY 1 ("pgraft_nobody")');
 });
 
-Deno.test("an application name identifies the data directory, and the placeholder identifies none (R3)", () => {
-  for (const dataDir of [copy(2), copy(12, 281474976710655), copy(1, 1)]) {
-    const named = parseApplicationName(applicationName(dataDir, 7));
-    assertEquals(named, { copy: dataDir, epoch: 7 });
+Deno.test("parseApplicationName() recovers the data directory and the epoch (R3)", () => {
+  const epoch = 7;
+
+  for (const dataDir of [dataDirOf(2), { id: 12, incarnation: 2 ** 48 - 1 }, { id: 1, incarnation: 1 }]) {
+    assertEquals(parseApplicationName(applicationName(dataDir, epoch)), { copy: dataDir, epoch });
   }
+});
+
+Deno.test("parseApplicationName() returns null for a placeholder or a malformed name (R3)", () => {
   for (const name of ["pgraft_nobody", "pgraft_nobody1", "*", "pgraft_2", "pgraft_2_k"]) {
     assertEquals(parseApplicationName(name), null, name);
   }
 });
 
-Deno.test("isSameRule() compares k and the standbys, in any order", () => {
-  assert(isSameRule(rule([2, 3], 1), rule([3, 2], 1)));
-  assertEquals(isSameRule(rule([2, 3], 1), rule([2, 3], 2)), false);
-  assertEquals(isSameRule(rule([2, 3], 1), rule([2], 1)), false);
-  assertEquals(isSameRule(rule([2, 3], 1), rule([2, copy(3, 31)], 1)), false);
+Deno.test("isSameRule() ignores the order of the standbys", () => {
+  assert(isSameRule(anyOf(1, [2, 3]), anyOf(1, [3, 2])));
 });
 
-Deno.test("isRuleChanging() is true while the newest epoch has two rules (R18)", () => {
-  const next = rule([2], 1, { number: 2 });
-  const other = rule([1], 1, { number: 2, epoch: 2, primary: copy(2) });
-  const changing = (...rules: ReturnType<typeof rule>[]): boolean => isRuleChanging(openState({ rules }));
-
-  assertEquals(changing(rule([2, 3], 1)), false);
-  assert(changing(rule([2, 3], 1), next));
-  assertEquals(changing(rule([2, 3], 1), other), false);
+Deno.test("isSameRule() notices another k or other data directories", () => {
+  assert(!isSameRule(anyOf(1, [2, 3]), anyOf(2, [2, 3])));
+  assert(!isSameRule(anyOf(1, [2, 3]), anyOf(1, [2])));
+  assert(!isSameRule(anyOf(1, [2, 3]), anyOf(1, [2, cloneOf(3)])));
 });
 
-Deno.test("a data directory is named by any rule in effect, as primary or standby", () => {
-  const state = openState();
-  assert(isNamedInRules(state, copy(1)));
-  assert(isNamedInRules(state, copy(3)));
-  assertEquals(isNamedInRules(state, copy(3, 31)), false);
+Deno.test("isRuleChanging() is true only while the newest epoch has two rules (R18)", () => {
+  const first = anyOf(1, [2, 3]);
+
+  assert(isRuleChanging(openState({ rules: [first, anyOf(1, [2], { number: 2 })] })));
+  assert(!isRuleChanging(openState({ rules: [first] })));
+  assert(!isRuleChanging(openState({ rules: [first, anyOf(1, [1], OF_EPOCH_2)] })));
 });
 
-Deno.test("the rules of an epoch that never opened bind no successor (R1, R21)", () => {
-  const numbers = (state: ClusterState): number[] => bindingRules(state).map(({ number }) => number);
-  assertEquals(numbers(grantedState()), [1]);
-  assertEquals(numbers(openState()), [1]);
+Deno.test("isNamedInRules() finds the primary and a standby, but not a clone", () => {
+  const state = openState({ rules: [anyOf(1, [2, 3])] });
 
-  const opened = { kind: "open", epoch: 2, switchover: null } as const;
-  assertEquals(numbers(grantedState({ phase: opened })), [1, 2]);
+  assert(isNamedInRules(state, dataDirOf(1)));
+  assert(isNamedInRules(state, dataDirOf(3)));
+  assert(!isNamedInRules(state, cloneOf(3)));
 });
 
-Deno.test("a rule is superseded for a data directory that descends from a later grant, which covered it (R1, R2)", () => {
-  // Node 2 won epoch 2 with all commits of rule 1. Since then node 3 was cloned, and node 1 is down.
-  const state = openState({ grants: [grantAt(1), grantAt(2, { winner: copy(2) })], rules: [rule([2, 3], 1)] });
-  const uncovered = (dataDir: DataDirId, epoch: number): number =>
-    uncoveredRules(state, [{ ...dataDir, position: { epoch, lsn: 1 } }]).length;
+Deno.test("an epoch's rule binds the next primary only once the epoch has opened (R1, R21)", () => {
+  const epoch1Open = openState();
+  const epoch2Granted = grantedState();
+  const epoch2Open = grantedState({ phase: { kind: "open", epoch: 2, switchover: null } });
 
-  assertEquals(uncovered(copy(2), 1), 0);
-  assertEquals(uncovered(copy(3, 31), 2), 0);
-  assertEquals(uncovered(copy(3, 31), 1), 1);
-  assertEquals(uncovered(copy(2, 21), 1), 1);
+  assertEquals(numbersOf(bindingRules(epoch1Open)), [1]);
+  assertEquals(numbersOf(bindingRules(epoch2Granted)), [1]);
+  assertEquals(numbersOf(bindingRules(epoch2Open)), [1, 2]);
 });

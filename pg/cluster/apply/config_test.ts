@@ -1,7 +1,7 @@
-// Tests the versions of the cluster's configuration. `configureCommand(version, value)` sets work_mem on top of a
-// version.
+// Tests the numbered versions of the cluster's configuration, which Raft commands change. The bootstrap of the
+// database creates version 1.
 //
-// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with a snapshot.
+// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with its snapshot.
 
 import { assertEquals } from "@std/assert";
 import {
@@ -12,53 +12,60 @@ import {
 } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import { applyAccepted, applyRefused } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
+import type { ClusterCommand } from "../commands.ts";
 import { MAX_CONFIGS } from "../config.ts";
 import { EMPTY_STATE, newestConfig } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a configuration change applies only to the version that it is based on", async (t) => {
-  await assertWording(t, applyRefused(EMPTY_STATE, configureCommand(0, "1MB")));
+const OTHER_SETTINGS = { failoverTimeoutMs: 5000, kvQuotaBytes: 64 * 1024 ** 2 };
 
-  const bootstrapped = bootstrappedState();
-  assertEquals(newestConfig(bootstrapped)?.version, 1);
+/** The user "ann" sets work_mem on top of the version `basedOn`. */
+function setWorkMem(value: string, { basedOn }: { basedOn: number }): ClusterCommand {
+  return configureCommand(basedOn, value);
+}
 
-  const changed = applyAccepted(bootstrapped, configureCommand(1, "2MB"));
-  assertEquals(newestConfig(changed), {
+Deno.test("a configuration change is refused before the bootstrap", async (t) => {
+  await assertWording(t, applyRefused(EMPTY_STATE, setWorkMem("1MB", { basedOn: 0 })));
+});
+
+Deno.test("the bootstrap stores its cluster settings as version 1", () => {
+  const appoint = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
+  const cluster = { maximumLagBytes: 500, ...OTHER_SETTINGS };
+
+  const state = applyAccepted(registeredState(), appoint, {
+    ...bootstrapCommand(appoint.bootstrapNode, appoint.after + 1),
+    cluster,
+  });
+
+  assertEquals(newestConfig(state)?.version, 1);
+  assertEquals(newestConfig(state)?.cluster, { synchronousMode: "quorum", ...cluster });
+});
+
+Deno.test("a configuration change creates the next version", () => {
+  const state = applyAccepted(bootstrappedState(), setWorkMem("2MB", { basedOn: 1 }));
+
+  assertEquals(newestConfig(state), {
     version: 2,
     parameters: { work_mem: "2MB" },
-    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000, ...OTHER_SETTINGS },
     hba: [],
     author: "ann",
     comment: "",
     tuned: [],
     atMs: 1,
   });
-  await assertWording(t, applyRefused(changed, configureCommand(1, "3MB")));
 });
 
-Deno.test("a configuration version puts its cluster settings in effect", () => {
-  const bootstrap = {
-    ...bootstrapCommand(1, 1),
-    cluster: { maximumLagBytes: 500, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
-  } as const;
-  const appointed = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
-  const bootstrapped = applyAccepted(registeredState(), appointed, bootstrap);
+Deno.test("a configuration change is refused if it is based on an outdated version", async (t) => {
+  const atVersion2 = applyAccepted(bootstrappedState(), setWorkMem("2MB", { basedOn: 1 }));
 
-  assertEquals(newestConfig(bootstrapped)?.cluster, {
-    synchronousMode: "quorum",
-    maximumLagBytes: 500,
-    failoverTimeoutMs: 5000,
-    kvQuotaBytes: 1 << 26,
-  });
+  await assertWording(t, applyRefused(atVersion2, setWorkMem("3MB", { basedOn: 1 })));
+});
 
-  const cluster = {
-    synchronousMode: "off",
-    maximumLagBytes: 900,
-    failoverTimeoutMs: 5000,
-    kvQuotaBytes: 1 << 26,
-  } as const;
-  const changed = applyAccepted(bootstrapped, {
+Deno.test("a configuration change puts its cluster settings in effect", () => {
+  const cluster = { synchronousMode: "off", maximumLagBytes: 900, ...OTHER_SETTINGS } as const;
+  const change = {
     type: "configure",
     after: 1,
     parameters: {},
@@ -67,16 +74,19 @@ Deno.test("a configuration version puts its cluster settings in effect", () => {
     author: "ann",
     comment: "",
     atMs: 1,
-  });
+  } as const;
 
-  assertEquals(changed.mode, "off");
-  assertEquals(newestConfig(changed)?.cluster, cluster);
+  const state = applyAccepted(bootstrappedState(), change);
+
+  assertEquals(state.mode, "off");
+  assertEquals(newestConfig(state)?.cluster, cluster);
 });
 
 Deno.test("the oldest configuration version is dropped at the limit", () => {
   let state = bootstrappedState();
-  for (let after = 1; after <= MAX_CONFIGS; after += 1) {
-    state = applyAccepted(state, configureCommand(after, `${after}MB`));
+
+  for (let version = 1; version <= MAX_CONFIGS; version += 1) {
+    state = applyAccepted(state, setWorkMem(`${version}MB`, { basedOn: version }));
   }
 
   assertEquals(state.configs.length, MAX_CONFIGS);

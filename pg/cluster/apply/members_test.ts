@@ -1,8 +1,8 @@
-// Tests the Raft commands that register, change and remove members.
+// Tests the Raft commands that register, change and remove the members of the cluster.
 //
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3. `rule(standbys, k)` is a sync rule.
-// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with a snapshot. The
-// protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// In `openState()`, node 1 is the primary, and its "sync rule" lists nodes 2 and 3 as synchronous standbys. A removal
+// has three steps: `leave` marks the member, `exclude` disables replication to it, and `forget` deletes it.
+// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with its snapshot.
 
 import { assertEquals } from "@std/assert";
 import { attemptCommand, registerCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
@@ -20,93 +20,142 @@ import { EMPTY_STATE } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a member that registers again keeps its data directory and tags", () => {
-  const before = openState({ members: membersById(member(1, { tags: { nofailover: true } })) });
-  const after = applyAccepted(before, { ...registerCommand(1), port: 6000 });
+const NON_MEMBER = 9;
+/** The sync rule requires one standby, and lists only node 2. */
+const RULES_WITHOUT_NODE_3 = [rule([2], 1)];
 
-  assertEquals(after.members.get(1), member(1, { host: "h1", port: 6000, tags: { nofailover: true } }));
-  assertEquals(after.mode, "quorum");
+const LEAVE = { type: "leave", id: 3 } as const;
+const EXCLUDE = { type: "exclude", id: 3 } as const;
+const FORGET = { type: "forget", id: 3 } as const;
+const CANCEL_REMOVAL = { type: "stay", id: 3 } as const;
+
+Deno.test("a member that registers again changes its address, and nothing else", () => {
+  const tags = { nofailover: true };
+  const before = openState({ members: membersById(member(1, { tags })) });
+
+  const after = applyAccepted(before, { ...registerCommand(1), host: "h1", port: 6000 });
+
+  assertEquals(after.members.get(1), member(1, { host: "h1", port: 6000, tags }));
+  assertEquals(after.mode, before.mode);
 });
 
-Deno.test("a registering member sets the synchronous mode only before it is configured or a database exists", () => {
-  assertEquals(applyAccepted(EMPTY_STATE, registerCommand(1, "off")).mode, "off");
+Deno.test("the first member to register sets the synchronous mode", () => {
+  const state = applyAccepted(EMPTY_STATE, { ...registerCommand(1), mode: "off" });
 
-  const set = applyAccepted(EMPTY_STATE, { type: "mode", mode: "strict" });
-  assertEquals(applyAccepted(set, registerCommand(1, "off")).mode, "strict");
-  assertEquals(applyAccepted(openState(), registerCommand(4, "off")).mode, "quorum");
+  assertEquals(state.mode, "off");
 });
 
-Deno.test("a member is forgotten only once no sync rule names it (R18)", async (t) => {
-  const forget = { type: "forget", id: 3 } as const;
-  await assertWording(t, applyRefused(openState(), forget));
-  await assertWording(t, applyRefused(openState(), { type: "leave", id: 1 }));
-  await assertWording(t, applyRefused(openState(), { type: "leave", id: 9 }));
+Deno.test("a registering member does not override a configured synchronous mode", () => {
+  const state = applyAccepted(EMPTY_STATE, { type: "mode", mode: "strict" }, { ...registerCommand(1), mode: "off" });
 
-  const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
-  assertEquals(leaving.members.get(3)?.leaving, true);
-  await assertWording(t, applyRefused(leaving, forget));
-
-  const released = applyAccepted(openState({ rules: [rule([2], 1)] }), forget);
-  assertEquals([...released.members.keys()], [1, 2]);
-  await assertWording(t, applyRefused(released, forget));
+  assertEquals(state.mode, "strict");
 });
 
-Deno.test("a removal can be cancelled until the member has left the Raft group", async (t) => {
-  const state = openState({ rules: [rule([2], 1)] });
-  const excluded = applyAccepted(applyAccepted(state, { type: "leave", id: 3 }), { type: "exclude", id: 3 });
+Deno.test("a registering member does not change the synchronous mode of an existing database", () => {
+  const state = applyAccepted(openState({ mode: "quorum" }), { ...registerCommand(4), mode: "off" });
 
-  assertEquals(applyAccepted(excluded, { type: "stay", id: 3 }), state);
-
-  const leftGroup = applyAccepted(state, { type: "leave", id: 3, leftGroup: true });
-  await assertWording(t, applyRefused(leftGroup, { type: "stay", id: 3 }));
+  assertEquals(state.mode, "quorum");
 });
 
-Deno.test("a leaving member is excluded once no rule names it (R18)", async (t) => {
-  const exclude = { type: "exclude", id: 3 } as const;
-  await assertWording(t, applyRefused(openState({ rules: [] }), exclude));
+Deno.test("a standby can leave (R18)", () => {
+  const state = applyAccepted(openState(), LEAVE);
 
-  const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
-  await assertWording(t, applyRefused(leaving, exclude));
-
-  const released = applyAccepted({ ...leaving, rules: [rule([2], 1)] }, exclude);
-  assertEquals(released.members.get(3)?.excluded, true);
-  await assertWording(t, applyRefused(released, exclude));
-  await assertWording(t, applyRefused(released, { ...exclude, id: 9 }));
+  assertEquals(state.members.get(3)?.leaving, true);
 });
 
-Deno.test("discarded WAL is recorded once for each member, in the record of the epoch (R29)", async (t) => {
-  const gaveUp = { type: "gave_up", id: 1, epoch: 2, bytes: 10, commits: 1, mayBeAcknowledged: false } as const;
-  const state = applyAccepted(openState(), attemptCommand(), gaveUp, {
-    ...gaveUp,
-    bytes: 20,
-    commits: null,
-    mayBeAcknowledged: false,
-  }, { ...gaveUp, id: 3 });
+Deno.test("the primary cannot leave (R18)", async (t) => {
+  await assertWording(t, applyRefused(openState(), { ...LEAVE, id: 1 }));
+});
+
+Deno.test("a leaving member that no sync rule lists is excluded, and only once (R18)", async (t) => {
+  const state = applyAccepted(openState({ rules: RULES_WITHOUT_NODE_3 }), LEAVE, EXCLUDE);
+
+  assertEquals(state.members.get(3)?.excluded, true);
+  await assertWording(t, applyRefused(state, EXCLUDE));
+});
+
+Deno.test("a member that is not leaving cannot be excluded (R18)", async (t) => {
+  await assertWording(t, applyRefused(openState({ rules: [] }), EXCLUDE));
+});
+
+Deno.test("a member cannot be excluded while a sync rule lists it (R18)", async (t) => {
+  const leaving = applyAccepted(openState(), LEAVE);
+
+  await assertWording(t, applyRefused(leaving, EXCLUDE));
+});
+
+Deno.test("a member that no sync rule lists is forgotten, and only once (R18)", async (t) => {
+  const state = applyAccepted(openState({ rules: RULES_WITHOUT_NODE_3 }), FORGET);
+
+  assertEquals([...state.members.keys()], [1, 2]);
+  await assertWording(t, applyRefused(state, FORGET));
+});
+
+Deno.test("a member cannot be forgotten while a sync rule lists it, even if it is leaving (R18)", async (t) => {
+  const leaving = applyAccepted(openState(), LEAVE);
+
+  await assertWording(t, applyRefused(openState(), FORGET));
+  await assertWording(t, applyRefused(leaving, FORGET));
+});
+
+Deno.test("cancelling a removal restores the state from before it", () => {
+  const before = openState({ rules: RULES_WITHOUT_NODE_3 });
+
+  const after = applyAccepted(before, LEAVE, EXCLUDE, CANCEL_REMOVAL);
+
+  assertEquals(after, before);
+});
+
+Deno.test("a removal cannot be cancelled once the member has left the Raft group", async (t) => {
+  const left = applyAccepted(openState({ rules: RULES_WITHOUT_NODE_3 }), { ...LEAVE, leftGroup: true });
+
+  await assertWording(t, applyRefused(left, CANCEL_REMOVAL));
+});
+
+/** Node 1 reports WAL that it discarded after the failover to the second primary (`epoch: 2`). */
+const DISCARDED_WAL = { type: "gave_up", id: 1, epoch: 2, bytes: 10, commits: 1, mayBeAcknowledged: false } as const;
+
+Deno.test("a failover's history keeps each member's latest report of discarded WAL (R29)", () => {
+  const failingOver = applyAccepted(openState(), attemptCommand());
+  const correction = { ...DISCARDED_WAL, bytes: 20, commits: null };
+
+  const state = applyAccepted(failingOver, DISCARDED_WAL, correction, { ...DISCARDED_WAL, id: 3 });
 
   assertEquals(state.history.at(-1)?.givenUp, [
     { id: 1, bytes: 20, commits: null, mayBeAcknowledged: false },
     { id: 3, bytes: 10, commits: 1, mayBeAcknowledged: false },
   ]);
-  await assertWording(t, applyRefused(openState(), gaveUp));
+});
+
+Deno.test("a report of discarded WAL is refused if its failover is not in the history (R29)", async (t) => {
+  await assertWording(t, applyRefused(openState(), DISCARDED_WAL));
 });
 
 Deno.test("commands about a member are refused if it does not exist", async (t) => {
+  const id = NON_MEMBER;
   const commands: readonly ClusterCommand[] = [
-    { type: "count", id: 9 },
-    { type: "away", id: 9, away: true },
-    { type: "tags", id: 9, tags: member(1).tags },
-    { type: "maintenance", id: 9, maintenance: true },
-    { type: "task", id: 9, kind: "reload", inPlace: false, atMs: 0 },
+    { type: "leave", id },
+    { type: "exclude", id },
+    { type: "count", id },
+    { type: "away", id, away: true },
+    { type: "tags", id, tags: member(1).tags },
+    { type: "maintenance", id, maintenance: true },
+    { type: "task", id, kind: "reload", inPlace: false, atMs: 0 },
   ];
 
   for (const command of commands) {
     await assertWording(t, applyRefused(openState(), command));
   }
+});
 
+Deno.test("a member that already counts as a synchronous standby is not counted again", async (t) => {
   await assertWording(t, applyRefused(openState(), { type: "count", id: 1 }));
+});
 
-  const away = applyAccepted(openState(), { type: "away", id: 1, away: true });
-  assertEquals(away.members.get(1), member(1, { away: true }));
+Deno.test("a member can announce that it is away", () => {
+  const state = applyAccepted(openState(), { type: "away", id: 1, away: true });
+
+  assertEquals(state.members.get(1), member(1, { away: true }));
 });
 
 Deno.test("a change of one tag keeps the others", () => {
@@ -119,33 +168,50 @@ Deno.test("a change of one tag keeps the others", () => {
   assertEquals(state.members.get(3), member(3, { tags: { failoverPriority: 2, cascadeFrom: 2, noloadbalance: true } }));
 });
 
-Deno.test("a task is refused if another one was accepted after its preflight check", async (t) => {
-  const reinit = { type: "task", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
-  const first = applyAccepted(openState(), { ...reinit, id: 2 });
+// A task is an operator's request to a member. Tasks are numbered across the cluster, and `checkedAfter` is the last
+// one that existed at a request's preflight check.
+const REINIT = { type: "task", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
 
-  await assertWording(t, applyRefused(first, { ...reinit, id: 3 }));
+Deno.test("a reinit is refused if another one was accepted after its preflight check", async (t) => {
+  const reinitializing = applyAccepted(openState(), { ...REINIT, id: 2 });
 
-  // It is accepted after a new check, or if the other task is only a reload.
-  applyAccepted(first, { ...reinit, id: 3, checkedAfter: 1 });
-  applyAccepted(openState(), { ...reinit, id: 2, kind: "reload" }, { ...reinit, id: 3 });
+  await assertWording(t, applyRefused(reinitializing, { ...REINIT, id: 3 }));
 });
 
-Deno.test("a member has one task at a time, and an outcome belongs to its task", async (t) => {
-  const task = (kind: "restart" | "reload"): ClusterCommand => ({
-    type: "task",
-    id: 2,
-    kind,
-    inPlace: false,
-    atMs: 5,
-  });
-  const outcome = { done: true, why: "" };
-  const fulfil = (number: number): ClusterCommand => ({ type: "fulfil", id: 2, number, outcome });
-  const requested = applyAccepted(openState(), task("restart"), task("reload"));
-  const { task: current } = requested.members.get(2) ?? {};
+Deno.test("a reinit is accepted if its preflight check has seen the other one", () => {
+  const reinitializing = applyAccepted(openState(), { ...REINIT, id: 2 });
 
-  assertEquals(current, { number: 2, kind: "reload", inPlace: false, atMs: 5, outcome: null });
-  await assertWording(t, applyRefused(requested, fulfil(1)));
+  const state = applyAccepted(reinitializing, { ...REINIT, id: 3, checkedAfter: 1 });
 
-  const finished = applyAccepted(requested, fulfil(2));
-  assertEquals(finished.members.get(2)?.task?.outcome, outcome);
+  assertEquals(state.members.get(3)?.task?.kind, "reinit");
+});
+
+Deno.test("a reload does not invalidate the preflight check of a reinit", () => {
+  const reloading = applyAccepted(openState(), { ...REINIT, id: 2, kind: "reload" });
+
+  const state = applyAccepted(reloading, { ...REINIT, id: 3 });
+
+  assertEquals(state.members.get(3)?.task?.kind, "reinit");
+});
+
+const RESTART = { type: "task", id: 2, kind: "restart", inPlace: false, atMs: 5 } as const;
+const RELOAD = { ...RESTART, kind: "reload" } as const;
+const SUCCESS = { done: true, why: "" };
+
+Deno.test("a member's new task replaces its previous one", () => {
+  const state = applyAccepted(openState(), RESTART, RELOAD);
+
+  assertEquals(state.members.get(2)?.task, { number: 2, kind: "reload", inPlace: false, atMs: 5, outcome: null });
+});
+
+Deno.test("the outcome of the current task is recorded", () => {
+  const state = applyAccepted(openState(), RESTART, RELOAD, { type: "fulfil", id: 2, number: 2, outcome: SUCCESS });
+
+  assertEquals(state.members.get(2)?.task?.outcome, SUCCESS);
+});
+
+Deno.test("the outcome of a replaced task is refused", async (t) => {
+  const state = applyAccepted(openState(), RESTART, RELOAD);
+
+  await assertWording(t, applyRefused(state, { type: "fulfil", id: 2, number: 1, outcome: SUCCESS }));
 });

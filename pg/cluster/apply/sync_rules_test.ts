@@ -1,15 +1,17 @@
 // Tests the Raft commands that change sync rules and register new data directories.
 //
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. `copy(id)`
-// identifies a node's data directory (incarnation 10 * id by default), and `rule(standbys, k)` is a sync rule.
-// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with a snapshot. The
-// protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// - A sync rule says how many of which standbys must flush a commit. Rules are numbered.
+// - A rule names data directories, which have an "incarnation" number that changes with each clone.
+// - An epoch is the term of one primary. It is "sealing" during a failover, then "granted", and then "open" to clients.
+//
+// In `openState()`, node 1 is the primary of epoch 1, and rule 1 requires one of nodes 2 and 3. `applyRefused()`
+// asserts that a command is refused, and `assertWording()` compares the reason with its snapshot.
 
 import { assertEquals } from "@std/assert";
 import {
   applyAccepted,
   applyRefused,
-  copy,
+  copy as dataDirOf,
   grantedState,
   member,
   openState,
@@ -18,57 +20,100 @@ import {
 } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { MAX_RULES } from "../epoch.ts";
+import type { ClusterState } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("the old and the new sync rule are both in effect until the primary retires the old one (R18)", async (t) => {
-  const propose = { type: "propose_rule", epoch: 1, replaces: 1, standbys: [copy(2)], required: 1 } as const;
-  const retire = { type: "retire_rules", epoch: 1, primary: copy(1), rule: 2 } as const;
-  const state = applyAccepted(openState(), propose);
+const PROPOSE_RULE_2 = { type: "propose_rule", epoch: 1, replaces: 1, standbys: [dataDirOf(2)], required: 1 } as const;
+/** The primary confirms that it applies rule 2, which retires the older rules. */
+const CONFIRM_RULE_2 = { type: "retire_rules", epoch: 1, primary: dataDirOf(1), rule: 2 } as const;
+const CHANGING_TO_RULE_2 = applyAccepted(openState(), PROPOSE_RULE_2);
 
-  assertEquals(state.rules, [rule([2, 3], 1), rule([2], 1, { number: 2 })]);
-  await assertWording(t, applyRefused(state, propose));
-  await assertWording(t, applyRefused(sealingState(), propose));
-  await assertWording(t, applyRefused(state, { ...propose, epoch: 2 }));
-  await assertWording(t, applyRefused(state, { ...retire, rule: 1 }));
-  await assertWording(t, applyRefused(state, { ...retire, primary: copy(2) }));
-  await assertWording(t, applyRefused(state, { ...retire, epoch: 2 }));
-  await assertWording(t, applyRefused(grantedState(), { ...retire, epoch: 2 }));
-  assertEquals(applyAccepted(state, retire).rules.map(({ number }) => number), [2]);
+function ruleNumbers({ rules }: ClusterState): number[] {
+  return rules.map(({ number }) => number);
+}
+
+Deno.test("a proposed rule takes effect beside the old one (R18)", () => {
+  const state = applyAccepted(openState(), PROPOSE_RULE_2);
+
+  assertEquals(state.rules, [...openState().rules, rule([2], PROPOSE_RULE_2.required, { number: 2 })]);
 });
 
-Deno.test("unfinished rule changes all stay in effect, up to a limit (R1, R18)", async (t) => {
+Deno.test("a proposal is refused unless it replaces the newest rule (R18)", async (t) => {
+  await assertWording(t, applyRefused(CHANGING_TO_RULE_2, { ...PROPOSE_RULE_2, replaces: 1 }));
+});
+
+Deno.test("a proposal is refused unless it is for the epoch of the running primary (R18)", async (t) => {
+  await assertWording(t, applyRefused(sealingState(), PROPOSE_RULE_2));
+  await assertWording(t, applyRefused(CHANGING_TO_RULE_2, { ...PROPOSE_RULE_2, epoch: 2 }));
+});
+
+Deno.test("the primary's confirmation of the new rule retires the old one (R18)", () => {
+  const state = applyAccepted(CHANGING_TO_RULE_2, CONFIRM_RULE_2);
+
+  assertEquals(ruleNumbers(state), [2]);
+});
+
+Deno.test("a confirmation of an older rule is refused (R18)", async (t) => {
+  await assertWording(t, applyRefused(CHANGING_TO_RULE_2, { ...CONFIRM_RULE_2, rule: 1 }));
+});
+
+Deno.test("a confirmation by a standby is refused (R18)", async (t) => {
+  await assertWording(t, applyRefused(CHANGING_TO_RULE_2, { ...CONFIRM_RULE_2, primary: dataDirOf(2) }));
+});
+
+Deno.test("a confirmation is refused unless its epoch is open (R18)", async (t) => {
+  await assertWording(t, applyRefused(CHANGING_TO_RULE_2, { ...CONFIRM_RULE_2, epoch: 2 }));
+  await assertWording(t, applyRefused(grantedState(), { ...CONFIRM_RULE_2, epoch: 2 }));
+});
+
+/** Proposes rules up to the limit, and confirms none. */
+function stateWithMaxRules(): ClusterState {
   let state = openState();
-  for (let number = 1; number < MAX_RULES; number += 1) {
-    state = applyAccepted(state, {
-      type: "propose_rule",
-      epoch: 1,
-      replaces: number,
-      standbys: [],
-      required: number % 2,
-    });
+  for (let replaces = 1; replaces < MAX_RULES; replaces += 1) {
+    // `required` alternates, so that each rule differs from the one that it replaces.
+    state = applyAccepted(state, { ...PROPOSE_RULE_2, replaces, standbys: [], required: replaces % 2 });
   }
+  return state;
+}
+
+Deno.test("unconfirmed rules all stay in effect, up to a limit (R1, R18)", async (t) => {
+  const state = stateWithMaxRules();
 
   assertEquals(state.rules.length, MAX_RULES);
-  await assertWording(
-    t,
-    applyRefused(state, { type: "propose_rule", epoch: 1, replaces: MAX_RULES, standbys: [], required: 0 }),
-  );
-
-  const retired = applyAccepted(state, { type: "retire_rules", epoch: 1, primary: copy(1), rule: MAX_RULES });
-  assertEquals(retired.rules.map(({ number }) => number), [MAX_RULES]);
+  await assertWording(t, applyRefused(state, { ...PROPOSE_RULE_2, replaces: MAX_RULES, standbys: [], required: 0 }));
 });
 
-Deno.test("a new data directory registers only in the epoch that it names, and never for the primary (R3, R4)", async (t) => {
-  const enter = { type: "enter", id: 3, incarnation: 31, replaces: 30, epoch: 1 } as const;
-  const state = applyAccepted(openState(), enter);
+Deno.test("one confirmation retires all older rules (R18)", () => {
+  const state = applyAccepted(stateWithMaxRules(), { ...CONFIRM_RULE_2, rule: MAX_RULES });
 
-  assertEquals(state.members.get(3), member(3, { incarnation: 31 }));
-  // The rule still names the old data directory, which the new one does not stand in for.
+  assertEquals(ruleNumbers(state), [MAX_RULES]);
+});
+
+const REGISTER_CLONE = { type: "enter", id: 3, incarnation: 31, replaces: dataDirOf(3).incarnation, epoch: 1 } as const;
+
+Deno.test("a clone becomes its node's data directory, but does not take the old one's place in the rule (R3)", () => {
+  const state = applyAccepted(openState(), REGISTER_CLONE);
+
+  assertEquals(state.members.get(3), member(3, { incarnation: REGISTER_CLONE.incarnation }));
   assertEquals(state.rules, openState().rules);
-  await assertWording(t, applyRefused(state, enter));
-  await assertWording(t, applyRefused(openState(), { ...enter, epoch: 2 }));
-  await assertWording(t, applyRefused(sealingState(), enter));
-  await assertWording(t, applyRefused(openState(), { ...enter, id: 9 }));
-  await assertWording(t, applyRefused(openState(), { ...enter, id: 1, replaces: 10 }));
+});
+
+Deno.test("a clone is refused unless it replaces the registered data directory (R3)", async (t) => {
+  const alreadyReplaced = applyAccepted(openState(), REGISTER_CLONE);
+
+  await assertWording(t, applyRefused(alreadyReplaced, REGISTER_CLONE));
+});
+
+Deno.test("a clone is refused unless it is from the epoch of the running primary (R4)", async (t) => {
+  await assertWording(t, applyRefused(openState(), { ...REGISTER_CLONE, epoch: 2 }));
+  await assertWording(t, applyRefused(sealingState(), REGISTER_CLONE));
+});
+
+Deno.test("a clone is refused on a node that is not a member", async (t) => {
+  await assertWording(t, applyRefused(openState(), { ...REGISTER_CLONE, id: 9 }));
+});
+
+Deno.test("a clone cannot replace the primary's data directory (R4)", async (t) => {
+  await assertWording(t, applyRefused(openState(), { ...REGISTER_CLONE, id: 1, replaces: dataDirOf(1).incarnation }));
 });
