@@ -1,3 +1,5 @@
+// Tests the compression of file data during a clone, which sends files in batches of at most `BATCH_BYTES`.
+
 import { assertEquals, assertGreater, assertThrows } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { constants, zstdCompressSync } from "node:zlib";
@@ -8,10 +10,15 @@ import { BATCH_BYTES } from "./protocol.ts";
 
 const PATH = "base/5/16384";
 
-/** Random bytes below a limit. The lower it is, the better they compress. */
-function randomBytes(length: number, limit: number): Uint8Array {
+const PAGE_BYTES = 8192;
+/** How many different values the random bytes have. */
+const COMPRESSIBLE = 16;
+const INCOMPRESSIBLE = 256;
+
+/** Returns the same bytes for the same arguments. */
+function randomBytes(length: number, distinctValues: number): Uint8Array {
   const random = seededRandom(1);
-  return new Uint8Array(length).map(() => randomBelow(random, limit));
+  return new Uint8Array(length).map(() => randomBelow(random, distinctValues));
 }
 
 function compressed(plain: Uint8Array): Uint8Array {
@@ -19,9 +26,19 @@ function compressed(plain: Uint8Array): Uint8Array {
   return bytes.subarray(0, present(compressInPlace(bytes), "a shorter form"));
 }
 
+/** Returns null if the data is rejected as malformed. */
+function tryDecompress(packed: Uint8Array, length: number): Uint8Array | null {
+  try {
+    return decompress(packed, length, PATH);
+  } catch (error) {
+    if (error instanceof BackupFormatError) return null;
+    throw error;
+  }
+}
+
 Deno.test("compressed bytes decompress to the original, up to the size of a batch", () => {
-  for (const length of [500, 8192, BATCH_BYTES]) {
-    const plain = randomBytes(length, 16);
+  for (const length of [500, PAGE_BYTES, BATCH_BYTES]) {
+    const plain = randomBytes(length, COMPRESSIBLE);
 
     const packed = compressed(plain);
 
@@ -31,47 +48,51 @@ Deno.test("compressed bytes decompress to the original, up to the size of a batc
 });
 
 Deno.test("bytes that do not get shorter are left as they are", () => {
-  for (const length of [0, 1, 8192]) {
-    const bytes = randomBytes(length, 256);
+  for (const length of [0, 1, PAGE_BYTES]) {
+    const bytes = randomBytes(length, INCOMPRESSIBLE);
 
-    assertEquals(compressInPlace(bytes), null);
+    const compressedLength = compressInPlace(bytes);
 
-    assertEquals(bytes, randomBytes(length, 256));
+    assertEquals(compressedLength, null);
+    assertEquals(bytes, randomBytes(length, INCOMPRESSIBLE));
   }
 });
 
-Deno.test("a changed byte or a truncation never decompresses to other content", () => {
-  const plain = randomBytes(1000, 16);
+Deno.test("a flipped bit or a truncation never decompresses to other content", () => {
+  const plain = randomBytes(1000, COMPRESSIBLE);
   const packed = compressed(plain);
 
   for (const [at, byte] of packed.entries()) {
     for (const damaged of [packed.with(at, byte ^ 1), packed.subarray(0, at)]) {
-      try {
-        assertEquals(Buffer.compare(decompress(damaged, plain.length, PATH), plain), 0);
-      } catch (error) {
-        if (!(error instanceof BackupFormatError)) throw error;
-      }
+      const result = tryDecompress(damaged, plain.length);
+
+      if (result !== null) assertEquals(Buffer.compare(result, plain), 0);
     }
   }
 });
 
-Deno.test("data of another size than stated, or larger than a batch, is rejected with the file's name", () => {
+Deno.test("data larger than a batch is rejected with the file's name", () => {
   const oversized = compressed(new Uint8Array(BATCH_BYTES + 1));
-  const page = compressed(new Uint8Array(8192));
 
   assertThrows(() => decompress(oversized, BATCH_BYTES + 1, PATH), BackupFormatError, PATH);
-  for (const statedBytes of [8191, 8193, 0, -1, 0.5, NaN]) {
+});
+
+Deno.test("data of another size than stated is rejected with the file's name", () => {
+  const page = compressed(new Uint8Array(PAGE_BYTES));
+
+  for (const statedBytes of [PAGE_BYTES - 1, PAGE_BYTES + 1, 0, -1, 0.5, NaN]) {
     assertThrows(() => decompress(page, statedBytes, PATH), BackupFormatError, PATH);
   }
 });
 
 Deno.test("data that asks for a window larger than a batch is rejected", () => {
+  // Without a content size, the Zstandard header states a window size.
   const params = { [constants.ZSTD_c_contentSizeFlag]: 0 };
-  const packed = zstdCompressSync(new Uint8Array(8192), { params });
-  assertEquals(decompress(packed, 8192, PATH).length, 8192);
+  const packed = zstdCompressSync(new Uint8Array(PAGE_BYTES), { params });
+  assertEquals(decompress(packed, PAGE_BYTES, PATH).length, PAGE_BYTES);
 
   // The sixth byte is the window descriptor, and this value means 128 MB.
   packed[5] = 0x88;
 
-  assertThrows(() => decompress(packed, 8192, PATH), BackupFormatError, PATH);
+  assertThrows(() => decompress(packed, PAGE_BYTES, PATH), BackupFormatError, PATH);
 });

@@ -1,12 +1,12 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { withTempDirectory } from "../../../tests/kits/base/directory.ts";
 import { listBackup } from "./listing.ts";
 
-Deno.test("listBackup() skips the tablespace directories of other major versions", async () => {
-  await using stack = new AsyncDisposableStack();
-  const root = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
-  const [dataDir, location] = [join(root, "data"), join(root, "space")];
-
+/** Creates a data directory with tablespace 9, whose location has one file each of PostgreSQL 15 and 18. */
+async function createDataDirWithSharedTablespace(root: string): Promise<string> {
+  const dataDir = join(root, "data");
+  const location = join(root, "space");
   for (const name of ["PG_15_1", "PG_18_2"]) {
     await Deno.mkdir(join(location, name, "5"), { recursive: true });
     await Deno.writeTextFile(join(location, name, "5", "16384"), "");
@@ -14,11 +14,25 @@ Deno.test("listBackup() skips the tablespace directories of other major versions
 
   await Deno.mkdir(join(dataDir, "pg_tblspc"), { recursive: true });
   await Deno.symlink(location, join(dataDir, "pg_tblspc", "9"));
-  const paths = async (): Promise<string[]> => (await listBackup(dataDir)).files.map(({ path }) => path).sort();
+  return dataDir;
+}
 
-  // Without PG_VERSION, the major version is unknown.
-  assertEquals(await paths(), ["pg_tblspc/9/PG_15_1/5/16384", "pg_tblspc/9/PG_18_2/5/16384"]);
+async function listedPaths(dataDir: string): Promise<string[]> {
+  const { files } = await listBackup(dataDir);
+  return files.map(({ path }) => path).sort();
+}
 
-  await Deno.writeTextFile(join(dataDir, "PG_VERSION"), "18\n");
-  assertEquals(await paths(), ["PG_VERSION", "pg_tblspc/9/PG_18_2/5/16384"]);
-});
+Deno.test("listBackup() skips the tablespace directories of other major versions", () =>
+  withTempDirectory(async (root) => {
+    const dataDir = await createDataDirWithSharedTablespace(root);
+    await Deno.writeTextFile(join(dataDir, "PG_VERSION"), "18\n");
+
+    assertEquals(await listedPaths(dataDir), ["PG_VERSION", "pg_tblspc/9/PG_18_2/5/16384"]);
+  }));
+
+Deno.test("listBackup() lists the tablespace directories of all versions if PG_VERSION is missing", () =>
+  withTempDirectory(async (root) => {
+    const dataDir = await createDataDirWithSharedTablespace(root);
+
+    assertEquals(await listedPaths(dataDir), ["pg_tblspc/9/PG_15_1/5/16384", "pg_tblspc/9/PG_18_2/5/16384"]);
+  }));

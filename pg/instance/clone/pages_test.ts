@@ -1,10 +1,14 @@
-import { assertEquals } from "@std/assert";
-import { join } from "node:path";
+// Tests the verification of page checksums while a backup reads the files of a running server.
+
+import { assertEquals, assertNotEquals } from "@std/assert";
+import { dirname, join } from "node:path";
+import { withTempDirectory } from "../../../tests/kits/base/directory.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { DATA_PAGE_BYTES, findBadPage, pageChecksum } from "./pages.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+/** Where the backup began. WAL replay will replace every page that has changed since. */
 const START_LSN = 1000;
 const PATH = "base/5/16384.1";
 /** The first block of a relation's second 1 GB segment, which `PATH` is. */
@@ -20,29 +24,47 @@ function pageAt(lsn: number): Uint8Array {
   return page;
 }
 
-Deno.test("findBadPage() reports a page only if it is still bad when reread, and WAL replay will not replace it", async (t) => {
-  const dataDir = await Deno.makeTempDir();
-  await using stack = new AsyncDisposableStack();
-  stack.defer(() => Deno.remove(dataDir, { recursive: true }));
-  await Deno.mkdir(join(dataDir, "base/5"), { recursive: true });
-  const good = pageAt(START_LSN - 1);
-  const torn = good.with(5000, 0);
-  const garbage = new Uint8Array(DATA_PAGE_BYTES).fill(0x55);
-  const cases: [name: string, read: Uint8Array, onDisk: Uint8Array, isBad: boolean][] = [
-    ["good", good, torn, false],
-    ["new", new Uint8Array(DATA_PAGE_BYTES), torn, false],
-    ["torn by a write", torn, good, false],
-    ["changed after the start", pageAt(START_LSN).with(5000, 0), torn, false],
-    ["truncated meanwhile", torn, new Uint8Array(), false],
-    ["garbage, with a position in the far future", garbage, garbage, true],
-  ];
+function withWrongByte(page: Uint8Array): Uint8Array {
+  return page.with(5000, 0);
+}
 
-  for (const [name, read, onDisk, isBad] of cases) {
+const GOOD_PAGE = pageAt(START_LSN - 1);
+const TORN_PAGE = withWrongByte(GOOD_PAGE);
+
+/** Checks a page that the backup has `read`. A second read of its file would return `onDisk`. */
+function checkPage({ read, onDisk }: { read: Uint8Array; onDisk: Uint8Array }): ReturnType<typeof findBadPage> {
+  return withTempDirectory(async (dataDir) => {
+    await Deno.mkdir(dirname(join(dataDir, PATH)), { recursive: true });
     await Deno.writeFile(join(dataDir, PATH), onDisk);
-    const found = await findBadPage(dataDir, { path: PATH, offset: 0, data: read.slice() }, START_LSN);
+    return await findBadPage(dataDir, { path: PATH, offset: 0, data: read.slice() }, START_LSN);
+  });
+}
 
-    assertEquals(found !== null, isBad, name);
+Deno.test("findBadPage() accepts a page with a valid checksum without rereading it", async () => {
+  assertEquals(await checkPage({ read: GOOD_PAGE, onDisk: TORN_PAGE }), null);
+});
 
-    if (isBad) await assertWording(t, found);
-  }
+Deno.test("findBadPage() accepts a new page, which is all zeros", async () => {
+  assertEquals(await checkPage({ read: new Uint8Array(DATA_PAGE_BYTES), onDisk: TORN_PAGE }), null);
+});
+
+Deno.test("findBadPage() accepts a torn page that is intact when reread", async () => {
+  assertEquals(await checkPage({ read: TORN_PAGE, onDisk: GOOD_PAGE }), null);
+});
+
+Deno.test("findBadPage() accepts a torn page that WAL replay will replace", async () => {
+  assertEquals(await checkPage({ read: withWrongByte(pageAt(START_LSN)), onDisk: TORN_PAGE }), null);
+});
+
+Deno.test("findBadPage() accepts a torn page whose file has been truncated meanwhile", async () => {
+  assertEquals(await checkPage({ read: TORN_PAGE, onDisk: new Uint8Array() }), null);
+});
+
+Deno.test("findBadPage() reports garbage, although its LSN appears to be after the backup's start", async (t) => {
+  const garbage = new Uint8Array(DATA_PAGE_BYTES).fill(0x55);
+
+  const problem = await checkPage({ read: garbage, onDisk: garbage });
+
+  assertNotEquals(problem, null);
+  await assertWording(t, problem);
 });

@@ -1,30 +1,36 @@
 import { assertEquals } from "@std/assert";
 import { diskUsageOf, formatFreeSpace, usableBytes } from "./disk.ts";
 
+/** A result of statfs(2). `files` is the number of inodes, and `ffree` that of the free ones. */
 const EXT4 = { type: 0xef53, bsize: 4096, blocks: 1000, bavail: 500, files: 1000, ffree: 900 };
-const FREE_BYTES = 500 * 4096;
+const FREE_BYTES = EXT4.bavail * EXT4.bsize;
+const SIZE_BYTES = EXT4.blocks * EXT4.bsize;
+const FUSE_TYPE = 0x65735546;
 
-Deno.test("a disk that is out of inodes has no usable space, and the message names the inodes", () => {
-  const exhausted = diskUsageOf({ ...EXT4, ffree: 3 });
-
-  assertEquals(usableBytes(exhausted), 0);
-  assertEquals(formatFreeSpace(exhausted), "3 inodes");
+Deno.test("all free bytes of a disk with enough inodes are usable", () => {
   assertEquals(usableBytes(diskUsageOf(EXT4)), FREE_BYTES);
 });
 
-Deno.test("a file system that does not count its inodes is judged by its bytes alone", () => {
-  const uncounted = [
-    { files: 0, ffree: 0 },
-    { ffree: -1 },
-    { ffree: 2 ** 64 },
-    // FUSE.
-    { type: 0x65735546, ffree: 0 },
-  ];
+Deno.test("a disk with hardly any inodes left has no usable bytes", () => {
+  assertEquals(usableBytes(diskUsageOf({ ...EXT4, ffree: 3 })), 0);
+});
 
-  for (const counts of uncounted) {
+Deno.test("formatFreeSpace() names the inodes if they are what a disk lacks", () => {
+  assertEquals(formatFreeSpace(diskUsageOf({ ...EXT4, ffree: 3 })), "3 inodes");
+});
+
+const WITHOUT_INODE_COUNT = {
+  "a file system without inodes": { files: 0, ffree: 0 },
+  "a file system with a negative count of free inodes": { ffree: -1 },
+  "a file system with more free inodes than it has in all": { ffree: 2 ** 64 },
+  "a FUSE file system": { type: FUSE_TYPE, ffree: 0 },
+};
+
+for (const [name, counts] of Object.entries(WITHOUT_INODE_COUNT)) {
+  Deno.test(`${name} is judged by its bytes alone`, () => {
     const usage = diskUsageOf({ ...EXT4, ...counts });
 
-    assertEquals(usage, { freeBytes: FREE_BYTES, sizeBytes: 1000 * 4096 }, JSON.stringify(counts));
+    assertEquals(usage, { freeBytes: FREE_BYTES, sizeBytes: SIZE_BYTES });
     assertEquals(usableBytes(usage), FREE_BYTES);
-  }
-});
+  });
+}

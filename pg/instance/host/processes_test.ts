@@ -1,19 +1,44 @@
 import { assertEquals } from "@std/assert";
 import { listTitlesSince, readLastPid } from "./processes.ts";
 
-Deno.test("listTitlesSince() skips older processes, unless PIDs are unknown or have wrapped around", async () => {
-  await using stack = new AsyncDisposableStack();
+/** Starts two processes in a new directory, and reads the system's last assigned PID between them. */
+async function startTwoProcesses(
+  stack: AsyncDisposableStack,
+): Promise<{ cwd: string; olderPid: number; lastPid: number | null; newerPid: number }> {
   const cwd = stack.adopt(await Deno.realPath(await Deno.makeTempDir()), (path) => Deno.remove(path));
-  const start = (): number => stack.use(new Deno.Command("sleep", { args: ["600"], cwd }).spawn()).pid;
-  const pidsSince = (pid: number | null): Set<number> => new Set(listTitlesSince(cwd, pid).map(({ pid }) => pid));
-  const older = start();
+  const sleep = new Deno.Command("sleep", { args: ["600"], cwd });
+  const olderPid = stack.use(sleep.spawn()).pid;
   const lastPid = readLastPid();
-  const newer = start();
-  const found = pidsSince(lastPid);
+  const newerPid = stack.use(sleep.spawn()).pid;
+  return { cwd, olderPid, lastPid, newerPid };
+}
+
+function pidsSince(cwd: string, lastPid: number | null): Set<number> {
+  return new Set(listTitlesSince(cwd, lastPid).map(({ pid }) => pid));
+}
+
+Deno.test("listTitlesSince() skips the processes that were started before the given PID", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { cwd, lastPid, newerPid } = await startTwoProcesses(stack);
+
+  const found = pidsSince(cwd, lastPid);
 
   // PIDs may be unknown on this system, or wrap around during the test.
   const isInOrder = lastPid !== null && (readLastPid() ?? 0) > lastPid;
-  if (isInOrder) assertEquals(found, new Set([newer]));
+  if (isInOrder) assertEquals(found, new Set([newerPid]));
+});
 
-  for (const pid of [null, Infinity]) assertEquals(pidsSince(pid), new Set([older, newer]));
+Deno.test("listTitlesSince() lists all processes if the last PID is unknown", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { cwd, olderPid, newerPid } = await startTwoProcesses(stack);
+
+  assertEquals(pidsSince(cwd, null), new Set([olderPid, newerPid]));
+});
+
+Deno.test("listTitlesSince() lists all processes if PIDs have wrapped around", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { cwd, olderPid, newerPid } = await startTwoProcesses(stack);
+  const pidBeforeWraparound = Infinity;
+
+  assertEquals(pidsSince(cwd, pidBeforeWraparound), new Set([olderPid, newerPid]));
 });
