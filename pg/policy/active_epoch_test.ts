@@ -1,13 +1,20 @@
 // Tests what the Raft leader decides while a primary runs: changes of the sync rule, and switchovers.
 //
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3. `copy(id)` identifies a node's data
-// directory (incarnation 10 * id by default), and `rule(standbys, k)` is a sync rule. `alive(report)` is a node whose
-// agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has been unreachable ("silent") for
-// that long. `failover_timeout` is 5 s. The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in
-// the glossary of docs/internals/rules.md.
+// - A sync rule says how many (`required`) of which standbys must flush a commit before it is acknowledged.
+// - A rule names data directories, not nodes. A clone gives a node a new one, with another "incarnation" number.
+// - An epoch is the term of one primary.
+//
+// By default, node 1 is the primary of epoch 1, nodes 2 and 3 stream from it, and the rule requires one of the two.
 
 import { assert, assertEquals } from "@std/assert";
-import { applyAccepted, copy, member, membersById, openState, rule } from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  applyAccepted,
+  copy as dataDirOf,
+  member,
+  membersById,
+  openState,
+  rule,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import {
   type ClusterCommand,
@@ -21,276 +28,347 @@ import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
 import type { PrimaryReport } from "./report/replication.ts";
 
-type Others = Readonly<Record<number, Observation>>;
+const FAILOVER_TIMEOUT_MS = 5000;
+const MIB = 1024 * 1024;
+/** A node whose process exited 5 ms ago. */
+const JUST_EXITED = unheard("gone", 5);
 
-/** The leader's next command. `primary` and `others` override the reports of a healthy cluster. */
-function commandOf(
-  state: ClusterState,
-  primary: Partial<PrimaryReport> = {},
-  others: Others = {},
-): ClusterCommand | null {
-  const observations = { 1: alive(primaryReport(primary)), 2: alive(report(2)), 3: alive(report(3)), ...others };
+type Proposal = Pick<SyncRule, "required" | "standbys">;
+
+/** With this rule, the primary commits alone. */
+const NO_STANDBY_REQUIRED: Proposal = { required: 0, standbys: [] };
+
+function oneOf(...standbys: DataDirId[]): Proposal {
+  return { required: 1, standbys };
+}
+
+/** How the reports differ from those of a healthy cluster. */
+interface Reports {
+  readonly primary?: Partial<PrimaryReport>;
+  /** By node ID. */
+  readonly nodes?: Readonly<Record<number, Observation>>;
+}
+
+function nextCommand(state: ClusterState, { primary, nodes }: Reports = {}): ClusterCommand | null {
+  const observations = { 1: alive(primaryReport(primary)), 2: alive(report(2)), 3: alive(report(3)), ...nodes };
   const raftMembers = [...state.members.keys()];
   return decide(state, policyInput(observations, { raftMembers })).command;
 }
 
-/** The sync rule that the leader proposes, as k and the standbys, or null if it proposes none. */
-function proposedRule(
-  state: ClusterState,
-  primary: Partial<PrimaryReport> = {},
-  others: Others = {},
-): readonly [number, readonly DataDirId[]] | null {
-  const command = commandOf(state, primary, others);
+/** The sync rule that the leader proposes, or null if it does nothing. */
+function proposedRule(state: ClusterState, reports: Reports = {}): Proposal | null {
+  const command = nextCommand(state, reports);
   if (command === null) return null;
   assert(command.type === "propose_rule", command.type);
   // The proposal must be valid in the state that it was decided on.
   applyAccepted(state, command);
-  return [command.required, command.standbys];
+  return { required: command.required, standbys: command.standbys };
 }
 
-function streaming(...copies: readonly (number | DataDirId)[]): PrimaryReport["standbys"] {
-  return copies.map((entry) => ({
-    copy: typeof entry === "number" ? copy(entry) : entry,
-    streaming: true,
-    flushLsn: 100,
-  }));
+/** The report of a primary from which just these data directories stream. */
+function streamingTo(...dataDirs: DataDirId[]): Pick<PrimaryReport, "standbys"> {
+  return { standbys: dataDirs.map((copy) => ({ copy, streaming: true, flushLsn: 100 })) };
 }
 
-/** Nodes 1 and 2, and witnesses; node 1 is the primary under the rules. */
-function twoNodes(rules: readonly SyncRule[] = [rule([2], 1)], mode: SyncMode = "quorum"): ClusterState {
+/** The report of a primary whose only standby, node 2, has been disconnected for that long. */
+function withoutNode2For(ms: number): Partial<PrimaryReport> {
+  return { standbys: [], absent: [{ id: 2, ms }] };
+}
+
+/** A cluster whose only database nodes are the primary and node 2. By default, commits wait for node 2. */
+function twoNodes(
+  { rules = [rule([2], 1)], mode = "quorum" }: { rules?: SyncRule[]; mode?: SyncMode } = {},
+): ClusterState {
   return openState({ mode, members: membersById(member(1), member(2)), rules, lastRule: rules.at(-1)?.number ?? 0 });
 }
 
-Deno.test("a member that must discard its data directory leaves the rule, even while it streams (R4)", () => {
-  const needsClone = { 3: alive(report(3, { needsClone: true })) };
-  const observations = { standbys: streaming(2, 3) };
+function withNode3(patch: Parameters<typeof member>[1]): ClusterState {
+  return openState({ members: membersById(member(1), member(2), member(3, patch)) });
+}
 
-  assertEquals(proposedRule(openState(), observations, needsClone), [1, [copy(2)]]);
-});
+const NODE_2 = dataDirOf(2);
+const NODE_3 = dataDirOf(3);
+const NODE_4 = dataDirOf(4);
 
-Deno.test("a rule that matches the membership stays, whichever member dies (R1, R18)", () => {
+Deno.test("the rule of a healthy cluster stays (R18)", () => {
   assertEquals(proposedRule(openState()), null);
-
-  const dead = { 3: unheard("gone", 60_000) };
-  const absent = { standbys: streaming(2), absent: [{ id: 3, ms: 60_000 }] };
-
-  assertEquals(proposedRule(openState(), absent, dead), null);
-
-  const all = { standbys: [], absent: [{ id: 2, ms: 9000 }, { id: 3, ms: 9000 }] };
-  assertEquals(proposedRule(openState(), all, dead), null);
 });
 
-Deno.test("a new member counts once it has caught up, and only then enters the rule (R4, R18)", () => {
-  const state = openState({
-    members: membersById(
-      member(1),
-      member(2),
-      member(3),
-      member(4, { counted: false }),
-      member(5, { counted: false, tags: { nosync: true } }),
-    ),
-  });
-  const behind = (
-    bytes: number,
-  ): PrimaryReport["standbys"] => [...streaming(2, 3, 5), {
-    copy: copy(4),
-    streaming: true,
-    flushLsn: (9 << 20) - bytes,
-  }];
-  const flushLsn = 9 << 20;
+Deno.test("the rule stays when one of two standbys dies (R1, R18)", () => {
+  const primary = { ...streamingTo(NODE_2), absent: [{ id: 3, ms: 60_000 }] };
 
-  // A standby has caught up when it lags by at most 1 MiB.
-  const standbys = behind((1 << 20) + 1);
-  assertEquals(commandOf(state, { flushLsn, standbys }), null);
-
-  const near = behind(1 << 20);
-  assertEquals(commandOf(state, { flushLsn, standbys: near }), { type: "count", id: 4 });
-
-  const counted = applyAccepted(state, { type: "count", id: 4 });
-  const [k, copies] = proposedRule(counted, { flushLsn, standbys: near }) ?? [];
-
-  assertEquals([k, copies], [2, [copy(2), copy(3), copy(4)]]);
+  assertEquals(proposedRule(openState(), { primary, nodes: { 3: unheard("gone", 60_000) } }), null);
 });
 
-Deno.test("another data directory of a member is no part of the rule before it has caught up (R3, R4)", () => {
-  const state = openState({ members: membersById(member(1), member(2), member(3, { incarnation: 31 })) });
-  assertEquals(proposedRule(state, { standbys: streaming(2, 3) }), [1, [copy(2)]]);
+Deno.test("the rule stays when both standbys are disconnected (R1, R18)", () => {
+  const primary = { standbys: [], absent: [{ id: 2, ms: 9000 }, { id: 3, ms: 9000 }] };
 
-  const both = { standbys: streaming(2, copy(3, 31)) };
-  assertEquals(proposedRule(state, both), [1, [copy(2), copy(3, 31)]]);
+  assertEquals(proposedRule(openState(), { primary, nodes: { 3: unheard("gone", 60_000) } }), null);
 });
 
-Deno.test("a data directory that will be discarded leaves the rule first (R4)", () => {
-  const needsClone = { 3: alive(report(3, { needsClone: true })) };
-  assertEquals(proposedRule(openState(), { standbys: streaming(2) }, needsClone), [1, [copy(2)]]);
+Deno.test("a standby that needs a clone leaves the rule, whether or not it still streams (R4)", () => {
+  const nodes = { 3: alive(report(3, { needsClone: true })) };
+
+  assertEquals(proposedRule(openState(), { primary: streamingTo(NODE_2, NODE_3), nodes }), oneOf(NODE_2));
+  assertEquals(proposedRule(openState(), { primary: streamingTo(NODE_2), nodes }), oneOf(NODE_2));
 });
 
-Deno.test("a member that is leaving or tagged nosync is taken out of the rule (R18)", () => {
-  for (const patch of [{ leaving: true }, { tags: { nosync: true } }]) {
-    const state = openState({ members: membersById(member(1), member(2), member(3, patch)) });
-    assertEquals(proposedRule(state), [1, [copy(2)]]);
-  }
+/** Nodes 4 and 5 have joined, and do not count toward `required` yet. Node 5 never will, because of its tag. */
+const GROWING_CLUSTER = openState({
+  members: membersById(
+    member(1),
+    member(2),
+    member(3),
+    member(4, { counted: false }),
+    member(5, { counted: false, tags: { nosync: true } }),
+  ),
 });
 
-Deno.test("the rule changes only on reports of this epoch's primary, and not during a pause (R10, R33)", () => {
-  const leaving = openState({ members: membersById(member(1), member(2), member(3, { leaving: true })) });
-  assert(proposedRule(leaving) !== null);
-  assertEquals(proposedRule(leaving, { epoch: 9 }), null);
-  assertEquals(proposedRule({ ...leaving, paused: true }), null);
+function node4LagsBy(bytes: number): Reports {
+  const flushLsn = 9 * MIB;
+  const { standbys: others } = streamingTo(NODE_2, NODE_3, dataDirOf(5));
+  return {
+    primary: { flushLsn, standbys: [...others, { copy: NODE_4, streaming: true, flushLsn: flushLsn - bytes }] },
+  };
+}
+
+Deno.test("a new standby counts once it lags by at most 1 MiB (R4, R18)", () => {
+  assertEquals(nextCommand(GROWING_CLUSTER, node4LagsBy(MIB + 1)), null);
+  assertEquals(nextCommand(GROWING_CLUSTER, node4LagsBy(MIB)), { type: "count", id: 4 });
 });
 
-Deno.test("one rule change runs at a time, unless it can't finish (R18)", () => {
-  const rules = [rule([2, 3], 1), rule([2], 1, { number: 2 })];
-  const state = openState({ rules, lastRule: 2 });
+Deno.test("a new standby enters the rule once it counts (R4, R18)", () => {
+  const counted = applyAccepted(GROWING_CLUSTER, { type: "count", id: 4 });
 
-  // Node 3 would like to come back; the change under way goes first.
-  assertEquals(proposedRule(state), null);
-  assertEquals(proposedRule(state, { standbys: streaming(3) }), [1, [copy(2), copy(3)]]);
+  assertEquals(proposedRule(counted, node4LagsBy(MIB)), { required: 2, standbys: [NODE_2, NODE_3, NODE_4] });
 });
 
-Deno.test("with two database nodes, the primary continues alone in quorum mode and waits in strict mode (R6)", () => {
-  const absent = (ms: number): Partial<PrimaryReport> => ({ standbys: [], absent: [{ id: 2, ms }] });
-  const gone = { 2: unheard("gone", 5) };
+Deno.test("a cloned standby is in the rule only once its new data directory streams (R3, R4)", () => {
+  const clone = { id: 3, incarnation: 31 };
+  const state = withNode3({ incarnation: clone.incarnation });
 
-  assertEquals(proposedRule(twoNodes(), absent(4999)), null);
-  assertEquals(proposedRule(twoNodes(), absent(5000)), [0, []]);
-  assertEquals(proposedRule(twoNodes(), absent(5), gone), [0, []]);
-  assertEquals(proposedRule(twoNodes(undefined, "strict"), absent(9000), gone), null);
+  assertEquals(proposedRule(state, { primary: streamingTo(NODE_2, NODE_3) }), oneOf(NODE_2));
+  assertEquals(proposedRule(state, { primary: streamingTo(NODE_2, clone) }), oneOf(NODE_2, clone));
 });
 
-Deno.test("of two database nodes, a standby that is cut off is dropped instead of promoted (R6, R40)", () => {
-  const following = { epoch: 1, upstream: 1, streaming: false, silentMs: 5000, refused: false, unreachedMs: 5000 };
-  const absent = { standbys: [], absent: [{ id: 2, ms: 4500 }] };
+Deno.test("a standby that is being removed leaves the rule (R18)", () => {
+  assertEquals(proposedRule(withNode3({ leaving: true })), oneOf(NODE_2));
+});
 
-  assertEquals(proposedRule(twoNodes(), absent, { 2: alive(report(2, { following })) }), [0, []]);
+Deno.test("a standby with the nosync tag leaves the rule (R18)", () => {
+  assertEquals(proposedRule(withNode3({ tags: { nosync: true } })), oneOf(NODE_2));
+});
+
+Deno.test("the rule does not change on a primary's report from another epoch (R10)", () => {
+  assertEquals(proposedRule(withNode3({ leaving: true }), { primary: { epoch: 9 } }), null);
+});
+
+Deno.test("the rule does not change while failover is paused (R33)", () => {
+  assertEquals(proposedRule({ ...withNode3({ leaving: true }), paused: true }), null);
+});
+
+/** Node 3 is being taken out of the rule. The old rule stays in effect until the change has finished. */
+const DROPPING_NODE_3 = openState({ rules: [rule([2, 3], 1), rule([2], 1, { number: 2 })], lastRule: 2 });
+
+Deno.test("a standby does not return to the rule while a change is under way (R18)", () => {
+  assertEquals(proposedRule(DROPPING_NODE_3, { primary: streamingTo(NODE_2, NODE_3) }), null);
+});
+
+Deno.test("a change that cannot finish, because its only standby is disconnected, is superseded (R18)", () => {
+  assertEquals(proposedRule(DROPPING_NODE_3, { primary: streamingTo(NODE_3) }), oneOf(NODE_2, NODE_3));
+});
+
+Deno.test("the primary continues alone once its only standby has been disconnected for failover_timeout (R6)", () => {
+  assertEquals(proposedRule(twoNodes(), { primary: withoutNode2For(FAILOVER_TIMEOUT_MS - 1) }), null);
+  assertEquals(proposedRule(twoNodes(), { primary: withoutNode2For(FAILOVER_TIMEOUT_MS) }), NO_STANDBY_REQUIRED);
+});
+
+Deno.test("the primary continues alone at once if the process of its only standby has exited (R6)", () => {
+  const reports = { primary: withoutNode2For(5), nodes: { 2: JUST_EXITED } };
+
+  assertEquals(proposedRule(twoNodes(), reports), NO_STANDBY_REQUIRED);
+});
+
+Deno.test("in strict mode, the primary keeps waiting for its only standby (R6)", () => {
+  const reports = { primary: withoutNode2For(9000), nodes: { 2: JUST_EXITED } };
+
+  assertEquals(proposedRule(twoNodes({ mode: "strict" }), reports), null);
+});
+
+Deno.test("an only standby that is cut off from the primary is dropped instead of promoted (R6, R40)", () => {
+  const cutOff = { streaming: false, refused: false, silentMs: FAILOVER_TIMEOUT_MS, unreachedMs: FAILOVER_TIMEOUT_MS };
+  const standby = alive(report(2, { following: { epoch: 1, upstream: 1, ...cutOff } }));
+  // The standby's timeout has expired before the primary's.
+  const primary = withoutNode2For(FAILOVER_TIMEOUT_MS - 500);
+
+  assertEquals(proposedRule(twoNodes(), { primary, nodes: { 2: standby } }), NO_STANDBY_REQUIRED);
 });
 
 Deno.test("a stalled primary keeps the standby that could replace it in the rule (R6)", () => {
-  const stalled = { isStalled: true, standbys: [], absent: [{ id: 2, ms: 5000 }] } as const;
-  assertEquals(proposedRule(twoNodes(), stalled), null);
-  assertEquals(proposedRule(twoNodes(), { ...stalled, isUnresponsive: true }), null);
-  assertEquals(proposedRule(twoNodes(), stalled, { 2: unheard("gone", 5) }), [0, []]);
+  const stalled = { ...withoutNode2For(FAILOVER_TIMEOUT_MS), isStalled: true } as const;
+
+  assertEquals(proposedRule(twoNodes(), { primary: stalled }), null);
+  assertEquals(proposedRule(twoNodes(), { primary: { ...stalled, isUnresponsive: true } }), null);
 });
 
-Deno.test("the degraded rule goes back to one standby when it has caught up (R6)", () => {
-  const degraded = twoNodes([rule([], 0)]);
-  const gone = { 2: unheard("gone", 5) };
-  const absent = { standbys: [], absent: [{ id: 2, ms: 5 }] };
+Deno.test("a stalled primary drops a standby whose process has exited (R6)", () => {
+  const stalled = { ...withoutNode2For(FAILOVER_TIMEOUT_MS), isStalled: true } as const;
 
-  assertEquals(proposedRule(degraded, absent, gone), null);
-  assertEquals(proposedRule(degraded, absent), null);
-  assertEquals(proposedRule(degraded, { standbys: streaming(2) }), [1, [copy(2)]]);
+  assertEquals(proposedRule(twoNodes(), { primary: stalled, nodes: { 2: JUST_EXITED } }), NO_STANDBY_REQUIRED);
 });
 
-Deno.test("a standby that dies while it is being added back to the rule does not block writes (R6, R18)", () => {
-  const returning = twoNodes([rule([], 0), rule([2], 1, { number: 2 })]);
-  const absent = { standbys: [], absent: [{ id: 2, ms: 5000 }] };
+Deno.test("a primary that commits alone requires its standby again only once that has caught up (R6)", () => {
+  const alone = twoNodes({ rules: [rule([], 0)] });
 
-  assertEquals(proposedRule(returning, absent), [0, []]);
-
-  const again = applyAccepted(returning, { type: "propose_rule", epoch: 1, replaces: 2, standbys: [], required: 0 });
-  // Only the primary is certain to have the commits that it acknowledged alone (R1).
-  assert(again.rules.some((entry) => !isCovered(entry, [{ ...copy(2), position: { epoch: 1, lsn: 100 } }])));
-  assertEquals(proposedRule(again, absent), null);
+  assertEquals(proposedRule(alone, { primary: withoutNode2For(5), nodes: { 2: JUST_EXITED } }), null);
+  assertEquals(proposedRule(alone, { primary: withoutNode2For(5) }), null);
+  assertEquals(proposedRule(alone, { primary: streamingTo(NODE_2) }), oneOf(NODE_2));
 });
 
-Deno.test("one of two initial members continues alone if the other dies before it has a data directory (R6)", () => {
-  const state = openState({
-    phase: { kind: "granted", epoch: 1 },
-    members: membersById(member(1), member(2, { incarnation: null })),
-    rules: [rule([], 1)],
-  });
-  const none = { standbys: [], absent: [{ id: 2, ms: 60_000 }] };
+/** The primary has committed alone, and node 2 is being added back to the rule. */
+const ADDING_NODE_2 = twoNodes({ rules: [rule([], 0), rule([2], 1, { number: 2 })] });
+const DROP_NODE_2 = { type: "propose_rule", epoch: 1, replaces: 2, ...NO_STANDBY_REQUIRED } as const;
 
-  assertEquals(proposedRule(state, none), null);
-  assertEquals(proposedRule(state, none, { 2: unheard("gone", 5) }), [0, []]);
-  assertEquals(proposedRule(state, none, { 2: unheard("silent", 5000) }), [0, []]);
+Deno.test("a standby that dies while it is being added back to the rule is dropped, and only once (R6, R18)", () => {
+  const reports = { primary: withoutNode2For(FAILOVER_TIMEOUT_MS) };
 
-  const strict: ClusterState = { ...state, mode: "strict" };
-  assertEquals(proposedRule(strict, none, { 2: unheard("gone", 5) }), null);
+  assertEquals(proposedRule(ADDING_NODE_2, reports), NO_STANDBY_REQUIRED);
+  assertEquals(proposedRule(applyAccepted(ADDING_NODE_2, DROP_NODE_2), reports), null);
 });
 
-Deno.test("in mode strict a standby that must clone is replaced by its new data directory (R4, R6)", () => {
-  const state = twoNodes(undefined, "strict");
-  const needsClone = { 2: alive(report(2, { needsClone: true })) };
-  const none = { standbys: [] };
+Deno.test("a standby that was dropped again is not taken to have every acknowledged commit (R1)", () => {
+  const { rules } = applyAccepted(ADDING_NODE_2, DROP_NODE_2);
+  const survivors = [{ ...NODE_2, position: { epoch: 1, lsn: 100 } }];
 
-  assertEquals(proposedRule(state, none, needsClone), [1, []]);
+  const hasEveryCommit = rules.every((syncRule) => isCovered(syncRule, survivors));
 
-  const entered = applyAccepted(state, { type: "propose_rule", epoch: 1, replaces: 1, standbys: [], required: 1 }, {
-    type: "enter",
-    id: 2,
-    incarnation: 21,
-    replaces: 20,
-    epoch: 1,
-  });
-
-  assertEquals(proposedRule(entered, none), null);
-
-  const back = { standbys: streaming(copy(2, 21)) };
-  assertEquals(proposedRule(entered, back), [1, [copy(2, 21)]]);
+  assertEquals(hasEveryCommit, false);
 });
 
-Deno.test("mode off requires no standby, and leaving it requires those that have caught up (R30)", () => {
-  assertEquals(proposedRule(openState({ mode: "off" })), [0, []]);
-
-  const off = openState({ rules: [rule([], 0)] });
-  assertEquals(proposedRule(off), [1, [copy(2), copy(3)]]);
+/** A new cluster of two nodes. Commits wait for node 2, which has no data directory yet. */
+const AWAITING_FIRST_STANDBY = openState({
+  phase: { kind: "granted", epoch: 1 },
+  members: membersById(member(1), member(2, { incarnation: null })),
+  rules: [rule([], 1)],
 });
 
-Deno.test("a switchover begins after the checkpoint, and is dropped when its target is gone (R32)", () => {
-  const state = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
-  assertEquals(commandOf(state), null);
-  assertEquals(commandOf(state, { switchover: 9 }), null);
-  assertEquals(commandOf(state, { switchover: 1 }), null);
+Deno.test("a new primary waits for its first standby as long as that node reports (R6)", () => {
+  assertEquals(proposedRule(AWAITING_FIRST_STANDBY, { primary: withoutNode2For(60_000) }), null);
+});
 
-  const ready = alive(report(3, { readyForSwitchover: 1 }));
-  const command = commandOf(state, { switchover: 1 }, { 3: ready });
+Deno.test("a new primary continues alone if its first standby dies before it has a data directory (R6)", () => {
+  for (const deadNode of [JUST_EXITED, unheard("silent", FAILOVER_TIMEOUT_MS)]) {
+    const reports = { primary: withoutNode2For(60_000), nodes: { 2: deadNode } };
+
+    assertEquals(proposedRule(AWAITING_FIRST_STANDBY, reports), NO_STANDBY_REQUIRED);
+  }
+});
+
+Deno.test("in strict mode, a new primary waits even for a first standby that has died (R6)", () => {
+  const reports = { primary: withoutNode2For(60_000), nodes: { 2: JUST_EXITED } };
+
+  assertEquals(proposedRule({ ...AWAITING_FIRST_STANDBY, mode: "strict" }, reports), null);
+});
+
+Deno.test("in strict mode, commits keep waiting when the only standby leaves the rule for a clone (R4, R6)", () => {
+  const reports = { primary: { standbys: [] }, nodes: { 2: alive(report(2, { needsClone: true })) } };
+
+  assertEquals(proposedRule(twoNodes({ mode: "strict" }), reports), { required: 1, standbys: [] });
+});
+
+Deno.test("in strict mode, the clone of the only standby enters the rule once it streams (R4, R6)", () => {
+  const clone = { id: 2, incarnation: 21 };
+  const cloned = applyAccepted(
+    twoNodes({ mode: "strict" }),
+    { type: "propose_rule", epoch: 1, replaces: 1, standbys: [], required: 1 },
+    { type: "enter", ...clone, replaces: NODE_2.incarnation, epoch: 1 },
+  );
+
+  assertEquals(proposedRule(cloned, { primary: { standbys: [] } }), null);
+  assertEquals(proposedRule(cloned, { primary: streamingTo(clone) }), oneOf(clone));
+});
+
+Deno.test("the synchronous mode off requires no standby (R30)", () => {
+  assertEquals(proposedRule(openState({ mode: "off" })), NO_STANDBY_REQUIRED);
+});
+
+Deno.test("the standbys return to the rule when the synchronous mode is no longer off (R30)", () => {
+  const turnedOn = openState({ mode: "quorum", rules: [rule([], 0)] });
+
+  assertEquals(proposedRule(turnedOn), oneOf(NODE_2, NODE_3));
+});
+
+/** Switchover number 1, to node 3, has been requested. A node reports that number once it has prepared for it. */
+const SWITCHING_OVER = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
+const PREPARED_PRIMARY = { switchover: 1 };
+
+Deno.test("a switchover waits for the primary to prepare for it (R32)", () => {
+  const preparedForAnother = { switchover: 9 };
+
+  assertEquals(nextCommand(SWITCHING_OVER), null);
+  assertEquals(nextCommand(SWITCHING_OVER, { primary: preparedForAnother }), null);
+});
+
+Deno.test("a switchover waits for its target to prepare for it (R32)", () => {
+  assertEquals(nextCommand(SWITCHING_OVER, { primary: PREPARED_PRIMARY }), null);
+});
+
+Deno.test("a switchover begins once the primary and the target are prepared (R32)", () => {
+  const nodes = { 3: alive(report(3, { readyForSwitchover: 1 })) };
+
+  const command = nextCommand(SWITCHING_OVER, { primary: PREPARED_PRIMARY, nodes });
 
   assert(command?.type === "attempt");
   assertEquals(command.attempt, { kind: "planned", target: 3 });
-
-  applyAccepted(state, command);
-  assertEquals(commandOf(state, { switchover: 1 }, { 3: unheard("gone", 5) }), {
-    type: "cancel_switchover",
-    epoch: 1,
-    number: 1,
-  });
+  applyAccepted(SWITCHING_OVER, command);
 });
 
-Deno.test("a switchover is not cancelled while a router still needs time for its sessions (R32)", () => {
-  const state = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
-  const typeAfter = (phaseMs: number, patienceMs: number): string | undefined => {
-    const router = { stop: "switchover 1", stage: "waiting", patienceMs } as const;
-    const observations = {
-      1: alive(primaryReport({ standbys: streaming(2, 3), switchover: 1 })),
-      2: alive(report(2)),
-      3: alive(report(3, { router })),
-    };
-    return decide(state, policyInput(observations, { phaseMs })).command?.type;
+Deno.test("a switchover is cancelled when its target dies (R32)", () => {
+  const command = nextCommand(SWITCHING_OVER, { primary: PREPARED_PRIMARY, nodes: { 3: JUST_EXITED } });
+
+  assertEquals(command, { type: "cancel_switchover", epoch: 1, number: 1 });
+});
+
+/** The leader's command after a switchover has waited for a router, which gives its sessions `patienceMs` to pause. */
+function commandAfterRouterWait(
+  { waitedMs, patienceMs }: { waitedMs: number; patienceMs: number },
+): ClusterCommand | null {
+  const router = { stop: "switchover 1", stage: "waiting", patienceMs } as const;
+  const observations = {
+    1: alive(primaryReport(PREPARED_PRIMARY)),
+    2: alive(report(2)),
+    3: alive(report(3, { router })),
   };
+  return decide(SWITCHING_OVER, policyInput(observations, { phaseMs: waitedMs })).command;
+}
 
-  assertEquals(typeAfter(45_000, 6000), "cancel_switchover");
-  assertEquals(typeAfter(100_000, 100_000), undefined);
-  assertEquals(typeAfter(130_000, 100_000), "cancel_switchover");
+Deno.test("a switchover that has not begun after 45 s is cancelled (R32)", () => {
+  assertEquals(commandAfterRouterWait({ waitedMs: 45_000, patienceMs: 6000 })?.type, "cancel_switchover");
 });
 
-Deno.test("a member that left the group leaves the rule, and is forgotten then (R18)", () => {
-  const observations = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: alive(report(2)) };
-  const next = (state: ClusterState): ClusterCommand | null =>
-    // A wiped machine is back under the same ID as soon as the removal has begun.
-    decide(state, policyInput(observations, { raftMembers: state.members.get(3)?.leaving ? [1, 2, 3] : [1, 2] }))
-      .command;
-  let state = openState();
-  const types: string[] = [];
+Deno.test("a switchover is cancelled later if a router needs more time for its sessions (R32)", () => {
+  assertEquals(commandAfterRouterWait({ waitedMs: 100_000, patienceMs: 100_000 }), null);
+  assertEquals(commandAfterRouterWait({ waitedMs: 130_000, patienceMs: 100_000 })?.type, "cancel_switchover");
+});
 
-  for (let command = next(state); command; command = next(state)) {
-    types.push(command.type);
-    state = applyAccepted(state, command);
-    if (command.type !== "propose_rule") continue;
-    state = applyAccepted(state, { type: "retire_rules", epoch: 1, primary: copy(1), rule: state.lastRule });
-  }
+Deno.test("a node that has left the Raft group is taken out of the rule before it is forgotten (R18)", () => {
+  const observations = { 1: alive(primaryReport(streamingTo(NODE_2))), 2: alive(report(2)) };
+  const withoutNode3 = policyInput(observations, { raftMembers: [1, 2] });
+  // A wiped machine may rejoin under the same ID as soon as the removal has begun. That must not stop the removal.
+  const rejoined = policyInput(observations, { raftMembers: [1, 2, 3] });
 
-  assertEquals(types, ["leave", "propose_rule", "forget"]);
-  assertEquals([...state.members.keys()], [1, 2]);
+  const leave = decide(openState(), withoutNode3).command;
+  assert(leave?.type === "leave");
+  const leaving = applyAccepted(openState(), leave);
+
+  const proposal = decide(leaving, rejoined).command;
+  assert(proposal?.type === "propose_rule");
+  const released = applyAccepted(leaving, proposal, { type: "retire_rules", epoch: 1, primary: dataDirOf(1), rule: 2 });
+
+  const forget = decide(released, rejoined).command;
+  assert(forget?.type === "forget");
+  const forgotten = applyAccepted(released, forget);
+
+  assertEquals([...forgotten.members.keys()], [1, 2]);
+  assertEquals(decide(forgotten, withoutNode3).command, null);
 });

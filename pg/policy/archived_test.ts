@@ -1,7 +1,8 @@
-// Tests the check of the WAL archive before a forced failover: the archive may have WAL that no survivor has.
+// Tests the check of the WAL archive before a forced failover (R43). The archive may have commits that no surviving
+// node has. The failover is then refused, unless the operator gives them up with --skip-archive.
 //
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3. The protocol's terms (epoch, seal, grant,
-// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Node 2 is the survivor, and its WAL is on timeline 2. An epoch is the term of one primary, and a "grant" is the Raft
+// log entry that begins one. `assertWording()` compares a text with its snapshot.
 
 import { assert, assertEquals } from "@std/assert";
 import type { Lsn, Result } from "../../base/mod.ts";
@@ -10,77 +11,135 @@ import { applyAccepted, grantAt, openState, sealingState } from "../../tests/kit
 import { policyInput } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { membersSealedAt } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
-import { type ArchiveFinding, type ArchiveReach, findInArchive } from "../cluster/mod.ts";
+import {
+  type ArchiveFinding,
+  type ArchiveReach,
+  type ClusterState,
+  findInArchive,
+  type GrantCommand,
+} from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-/** The Raft log knows only timeline 2. In the archive, timeline 6 begins at LSN 500, and timeline 10 at 700. */
-const HISTORY = [[1, 0], [2, 50], [6, 500], [10, 700]].map(([timeline = 0, beginLsn = 0]) => ({ timeline, beginLsn }));
-const REACH: ArchiveReach = {
-  history: HISTORY,
-  stretches: [{ startLsn: 0, endLsn: 900, atMs: 0 }],
-  timeline: 10,
-  successor: null,
-};
-const KNOWN_TIMELINES = { history: HISTORY.slice(0, 2), timeline: 2 };
-const MISSING_WAL = { stretches: [{ startLsn: 0, endLsn: 400, atMs: 0 }, { startLsn: 600, endLsn: 900, atMs: 0 }] };
+const ARCHIVE_END_LSN = 900;
+const UP_TO_TIMELINE_2 = [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 50 }];
+const UP_TO_TIMELINE_6 = [...UP_TO_TIMELINE_2, { timeline: 6, beginLsn: 500 }];
+const UP_TO_TIMELINE_10 = [...UP_TO_TIMELINE_6, { timeline: 10, beginLsn: 700 }];
 
-/** Checks the archive against a survivor whose WAL ends at `lsn`. A string is the error of an unreadable archive. */
-function checkArchive(
-  reach: Partial<ArchiveReach> | string,
-  lsn: Lsn,
-  { skipArchive = false, state = openState() } = {},
-): ArchiveFinding {
-  const result: Result<ArchiveReach> = typeof reach === "string"
-    ? { ok: false, reason: reach }
-    : { ok: true, value: { ...REACH, ...reach } };
-  return findInArchive(state, result, [{ id: 2, position: { epoch: 1, lsn } }], skipArchive);
+/** A cluster that knows of timeline 6, which forks at LSN 500. The default cluster knows of none after 2. */
+const FORKED_CLUSTER = openState({ grants: [grantAt(1), grantAt(2, { timeline: 6, startLsn: 500 })] });
+
+/** A readable archive. By default, it has all WAL up to `ARCHIVE_END_LSN`, on the survivor's timeline. */
+function archiveWith(patch: Partial<ArchiveReach> = {}): Result<ArchiveReach> {
+  const stretches = [{ startLsn: 0, endLsn: ARCHIVE_END_LSN, atMs: 0 }];
+  return { ok: true, value: { history: UP_TO_TIMELINE_2, timeline: 2, stretches, successor: null, ...patch } };
 }
 
-/** Timeline 6 has forked from timeline 2 at 500. */
-const FORKED = openState({ grants: [grantAt(1), grantAt(2, { timeline: 6, startLsn: 500 })] });
-const UP_TO_TIMELINE_6 = { history: HISTORY.slice(0, 3), timeline: 6 };
+function checkArchive(
+  archive: Result<ArchiveReach>,
+  { survivorLsn, cluster = openState(), skipArchive = false }: {
+    survivorLsn: Lsn;
+    cluster?: ClusterState;
+    skipArchive?: boolean;
+  },
+): ArchiveFinding {
+  return findInArchive(cluster, archive, [{ id: 2, position: { epoch: 1, lsn: survivorLsn } }], skipArchive);
+}
 
-for (
-  const [name, reach, lsn, state] of [
-    ["is unreadable", "it is down", 300, openState()],
-    ["is ahead", KNOWN_TIMELINES, 899, openState()],
-    ["is ahead beyond missing WAL", { ...KNOWN_TIMELINES, ...MISSING_WAL }, 450, openState()],
-    ["has an unknown timeline", {}, 950, openState()],
-    ["has a later timeline than a survivor with a higher LSN", UP_TO_TIMELINE_6, 950, FORKED],
-    ["has a successor", { ...KNOWN_TIMELINES, successor: "next-id" }, 900, openState()],
-    ["is ahead and has a successor", { ...KNOWN_TIMELINES, successor: "next-id" }, 450, openState()],
-    ["has lost a timeline's history", { timeline: 14 }, 300, openState()],
-  ] as const
-) {
+const REFUSED_ARCHIVES: { name: string; archive: Result<ArchiveReach>; survivorLsn: Lsn; cluster?: ClusterState }[] = [
+  { name: "is unreadable", archive: { ok: false, reason: "it is down" }, survivorLsn: 300 },
+  { name: "is ahead", archive: archiveWith(), survivorLsn: ARCHIVE_END_LSN - 1 },
+  {
+    name: "is ahead beyond missing WAL",
+    archive: archiveWith({
+      stretches: [{ startLsn: 0, endLsn: 400, atMs: 0 }, { startLsn: 600, endLsn: ARCHIVE_END_LSN, atMs: 0 }],
+    }),
+    survivorLsn: 450,
+  },
+  {
+    name: "has an unknown timeline",
+    archive: archiveWith({ history: UP_TO_TIMELINE_10, timeline: 10 }),
+    survivorLsn: ARCHIVE_END_LSN + 50,
+  },
+  {
+    name: "has a later timeline than a survivor with a higher LSN",
+    archive: archiveWith({ history: UP_TO_TIMELINE_6, timeline: 6 }),
+    survivorLsn: ARCHIVE_END_LSN + 50,
+    cluster: FORKED_CLUSTER,
+  },
+  {
+    name: "continues in another archive",
+    archive: archiveWith({ successor: "next-id" }),
+    survivorLsn: ARCHIVE_END_LSN,
+  },
+  {
+    name: "is ahead and continues in another archive",
+    archive: archiveWith({ successor: "next-id" }),
+    survivorLsn: 450,
+  },
+  {
+    name: "has lost a timeline's history",
+    archive: archiveWith({ history: UP_TO_TIMELINE_10, timeline: 14 }),
+    survivorLsn: 300,
+  },
+];
+
+for (const { name, archive, ...situation } of REFUSED_ARCHIVES) {
   Deno.test(`an archive that ${name} requires --skip-archive (R43)`, async (t) => {
-    const finding = checkArchive(reach, lsn, { state });
-    assertEquals([finding.outcome, checkArchive(reach, lsn, { state, skipArchive: true }).outcome], [
-      "refused",
-      "skipped",
-    ]);
-    await assertWording(t, describeArchive(finding, String));
+    const withoutOption = checkArchive(archive, situation);
+    const withOption = checkArchive(archive, { ...situation, skipArchive: true });
+
+    assertEquals(withoutOption.outcome, "refused");
+    await assertWording(t, describeArchive(withoutOption, String));
+    assertEquals(withOption.outcome, "skipped");
   });
 }
 
-Deno.test("the check passes if the archive is empty, held by a survivor, or ahead only in abandoned WAL (R43)", () => {
-  const findings = [
-    checkArchive({ history: [], stretches: [], timeline: 0 }, 300),
-    checkArchive(KNOWN_TIMELINES, 900),
-    checkArchive(KNOWN_TIMELINES, 500, { state: FORKED }),
-  ];
+Deno.test("an empty archive passes the check (R43)", () => {
+  const empty = archiveWith({ history: [], stretches: [], timeline: 0 });
 
-  assertEquals(findings.map(({ outcome }) => outcome), ["passed", "passed", "passed"]);
+  const finding = checkArchive(empty, { survivorLsn: 300 });
+
+  assertEquals(finding.outcome, "passed");
 });
 
-Deno.test("after --skip-archive the timeline is above the archive's, and the loss is recorded (R43)", async (t) => {
-  const archive = checkArchive({}, 501, { skipArchive: true });
-  const state = applyAccepted(sealingState(), { type: "force", epoch: 2, target: 2, archive, atMs: 0 });
-  // These two cover the sync rule, so only the archive shows the loss.
-  const { command } = decide(state, policyInput(membersSealedAt({ 2: 501, 3: 501 })));
+Deno.test("an archive passes the check if the survivor has all its WAL (R43)", () => {
+  const finding = checkArchive(archiveWith(), { survivorLsn: ARCHIVE_END_LSN });
 
+  assertEquals(finding.outcome, "passed");
+});
+
+Deno.test("an archive passes the check if it is ahead only in WAL that an earlier failover abandoned (R43)", () => {
+  const finding = checkArchive(archiveWith(), { survivorLsn: 500, cluster: FORKED_CLUSTER });
+
+  assertEquals(finding.outcome, "passed");
+});
+
+/** The leader's grant in a failover that has skipped an archive on timeline 10. */
+function grantAfterSkippingArchive(): GrantCommand {
+  const lsn = 501;
+  const archive = checkArchive(archiveWith({ history: UP_TO_TIMELINE_10, timeline: 10 }), {
+    survivorLsn: lsn,
+    skipArchive: true,
+  });
+  const forced = applyAccepted(sealingState(), { type: "force", epoch: 2, target: 2, archive, atMs: 0 });
+  // Both standbys have reported the end of their WAL, so nothing but the archive suggests a loss.
+  const { command } = decide(forced, policyInput(membersSealedAt({ 2: lsn, 3: lsn })));
   assert(command?.type === "grant");
-  assertEquals([command.timeline, command.coverage], [14, "forced"]);
-  await assertWording(t, describeWinner(command.why, String));
+  return command;
+}
+
+Deno.test("after --skip-archive, the new primary gets a timeline above the archive's (R43)", () => {
+  const grant = grantAfterSkippingArchive();
+
+  // pgraft leaves a few numbers unused between two timelines.
+  assertEquals(grant.timeline, 14);
+});
+
+Deno.test("after --skip-archive, the grant records the loss of commits (R43)", async (t) => {
+  const grant = grantAfterSkippingArchive();
+
+  assertEquals(grant.coverage, "forced");
+  await assertWording(t, describeWinner(grant.why, String));
 });

@@ -1,7 +1,8 @@
-// Tests which member the Raft leader appoints to create the database, or to adopt an existing one.
+// Tests which node the Raft leader appoints to bootstrap the cluster (R34). That node creates the database, or
+// "adopts" one that already exists in its data directory.
 //
-// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
-// been unreachable ("silent") for that long. `failover_timeout` is 5 s.
+// The cluster has the nodes 1, 2 and 3. A test lists what the leader knows of each, by ID. It has heard nothing from a
+// node that is left out.
 
 import { assertEquals } from "@std/assert";
 import { member, membersById } from "../../tests/kits/pg/cluster/state_kit.ts";
@@ -11,17 +12,25 @@ import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
 import type { AgentReport } from "./report/agent_report.ts";
 
-/** Three registered members without a database. An `attempt` above 0 means that `bootstrapNode` was appointed. */
-function state(attempt = 0, bootstrapNode = 1): ClusterState {
-  const fresh = { incarnation: null, counted: false };
-  return {
-    ...EMPTY_STATE,
-    members: membersById(member(1, fresh), member(2, fresh), member(3, fresh)),
-    phase: attempt === 0 ? { kind: "unformed" } : { kind: "bootstrapping", bootstrapNode, attempt },
-  };
+const FAILOVER_TIMEOUT_MS = 5000;
+/** How long the leader waits for all nodes to report before it appoints one. */
+const REPORT_WAIT_MS = 500;
+
+const NEW_MEMBER = { incarnation: null, counted: false };
+const NEW_CLUSTER: ClusterState = {
+  ...EMPTY_STATE,
+  members: membersById(member(1, NEW_MEMBER), member(2, NEW_MEMBER), member(3, NEW_MEMBER)),
+  phase: { kind: "unformed" },
+};
+/** Node 1 is alone in the site "west", so the site of nodes 2 and 3 is the main one. */
+const TWO_SITES = { ...NEW_CLUSTER, members: membersById(member(1, { site: "west" }), member(2), member(3)) };
+
+/** A cluster that has already appointed a node. Appointments are numbered by `attempt`. */
+function bootstrapping(appointment: { bootstrapNode: number; attempt: number }): ClusterState {
+  return { ...NEW_CLUSTER, phase: { kind: "bootstrapping", ...appointment } };
 }
 
-/** A reporting node with an empty data directory. */
+/** A node that reports an empty data directory. */
 function emptyNode(id: number, patch: Partial<AgentReport> = {}): Observation {
   return alive(
     report(id, {
@@ -36,114 +45,182 @@ function emptyNode(id: number, patch: Partial<AgentReport> = {}): Observation {
   );
 }
 
-/** The appointed node and the number of the previous attempt, or null if no node is appointed. */
-function appointed(
-  seen: Readonly<Record<number, Observation>>,
-  current = state(),
-  phaseMs = 10_000,
-): readonly [number, number] | null {
-  const { command } = decide(current, policyInput(seen, { phaseMs }));
-  return command?.type === "appoint" ? [command.bootstrapNode, command.after] : null;
+/** A node that reports a database to adopt. */
+function nodeWithDatabase(id: number, patch: Partial<AgentReport> = {}): Observation {
+  return emptyNode(id, { adopts: true, ...patch });
 }
 
-Deno.test("the member with the lowest ID and an empty data directory is appointed (R34)", () => {
-  assertEquals(appointed({}), null);
-  assertEquals(appointed({ 2: emptyNode(2), 1: emptyNode(1), 3: emptyNode(3) }), [1, 0]);
+/** A node whose process exited that long ago. */
+function downFor(ms: number): Observation {
+  return unheard("gone", ms);
+}
 
-  const others = [
-    unheard("gone", 5),
-    alive(null),
-    emptyNode(1, { state: "failed" }),
-    emptyNode(1, { state: "starting" }),
-  ];
-  for (const other of others) {
-    assertEquals(appointed({ 1: other, 2: emptyNode(2), 3: emptyNode(3) }), [2, 0]);
+function unreachableFor(ms: number): Observation {
+  return unheard("silent", ms);
+}
+
+/** A node that is connected but sends no report, as a witness does. */
+const WITHOUT_REPORT = alive(null);
+
+/**
+ * The leader's next appointment, or null if it makes none. `after` is the attempt that it replaces, or 0 for none.
+ * By default, the leader has outwaited every timeout, and is not itself configured to adopt a database.
+ */
+function appointmentAmong(
+  nodes: Readonly<Record<number, Observation>>,
+  { cluster = NEW_CLUSTER, waitedMs = 10_000, adopts = false } = {},
+): { node: number; after: number } | null {
+  const input = policyInput(nodes, { phaseMs: waitedMs });
+  const settings = { ...input.settings, adopts };
+  const { command } = decide(cluster, { ...input, settings });
+  return command?.type === "appoint" ? { node: command.bootstrapNode, after: command.after } : null;
+}
+
+Deno.test("no node is appointed before one has reported", () => {
+  assertEquals(appointmentAmong({}), null);
+});
+
+Deno.test("the empty node with the lowest ID is appointed (R34)", () => {
+  const nodes = { 1: emptyNode(1), 2: emptyNode(2), 3: emptyNode(3) };
+
+  assertEquals(appointmentAmong(nodes), { node: 1, after: 0 });
+});
+
+const UNFIT_NODES = {
+  "is down": downFor(5),
+  "sends no report": WITHOUT_REPORT,
+  "has failed": emptyNode(1, { state: "failed" }),
+  "is starting PostgreSQL": emptyNode(1, { state: "starting" }),
+};
+
+for (const [condition, unfitNode] of Object.entries(UNFIT_NODES)) {
+  Deno.test(`a node that ${condition} is passed over (R34)`, () => {
+    const nodes = { 1: unfitNode, 2: emptyNode(2), 3: emptyNode(3) };
+
+    assertEquals(appointmentAmong(nodes), { node: 2, after: 0 });
+  });
+}
+
+Deno.test("the leader waits briefly for nodes that it has not heard from (R34)", () => {
+  const nodes = { 2: emptyNode(2) };
+
+  assertEquals(appointmentAmong(nodes, { waitedMs: REPORT_WAIT_MS - 1 }), null);
+  assertEquals(appointmentAmong(nodes, { waitedMs: REPORT_WAIT_MS }), { node: 2, after: 0 });
+});
+
+Deno.test("the leader does not wait for a report from a connected witness (R34)", () => {
+  const nodes = { 1: emptyNode(1), 2: emptyNode(2), 3: WITHOUT_REPORT };
+
+  assertEquals(appointmentAmong(nodes, { waitedMs: 0 }), { node: 1, after: 0 });
+});
+
+Deno.test("a node of the main site is preferred to a lower ID (R34)", () => {
+  const nodes = { 1: emptyNode(1), 2: emptyNode(2), 3: emptyNode(3) };
+
+  assertEquals(appointmentAmong(nodes, { cluster: TWO_SITES }), { node: 2, after: 0 });
+});
+
+Deno.test("a node outside the main site is appointed only after failover_timeout (R34)", () => {
+  const nodes = { 1: emptyNode(1) };
+  const cluster = TWO_SITES;
+
+  assertEquals(appointmentAmong(nodes, { cluster, waitedMs: FAILOVER_TIMEOUT_MS - 1 }), null);
+  assertEquals(appointmentAmong(nodes, { cluster, waitedMs: FAILOVER_TIMEOUT_MS }), { node: 1, after: 0 });
+});
+
+const NODE_1_APPOINTED = bootstrapping({ bootstrapNode: 1, attempt: 4 });
+const NODE_2_REPLACES_IT = { node: 2, after: 4 };
+const OTHER_NODES = { 2: emptyNode(2), 3: emptyNode(3) };
+
+Deno.test("an appointed node that is at work is not replaced (R34)", () => {
+  const nodes = { 1: emptyNode(1, { state: "starting" }), ...OTHER_NODES };
+
+  assertEquals(appointmentAmong(nodes, { cluster: NODE_1_APPOINTED }), null);
+});
+
+Deno.test("an appointed node is replaced once it has been unreachable for failover_timeout (R34)", () => {
+  const justBefore = { 1: unreachableFor(FAILOVER_TIMEOUT_MS - 1), ...OTHER_NODES };
+  const atTimeout = { 1: unreachableFor(FAILOVER_TIMEOUT_MS), ...OTHER_NODES };
+
+  assertEquals(appointmentAmong(justBefore, { cluster: NODE_1_APPOINTED }), null);
+  assertEquals(appointmentAmong(atTimeout, { cluster: NODE_1_APPOINTED }), NODE_2_REPLACES_IT);
+});
+
+Deno.test("an appointed node that the leader has never heard from is replaced after failover_timeout (R34)", () => {
+  const cluster = NODE_1_APPOINTED;
+
+  assertEquals(appointmentAmong(OTHER_NODES, { cluster, waitedMs: FAILOVER_TIMEOUT_MS - 1 }), null);
+  assertEquals(appointmentAmong(OTHER_NODES, { cluster, waitedMs: FAILOVER_TIMEOUT_MS }), NODE_2_REPLACES_IT);
+});
+
+Deno.test("an appointed node whose process has exited is replaced at once (R34)", () => {
+  const nodes = { 1: downFor(5), ...OTHER_NODES };
+
+  assertEquals(appointmentAmong(nodes, { cluster: NODE_1_APPOINTED }), NODE_2_REPLACES_IT);
+});
+
+Deno.test("an appointed node that has failed is replaced only if another node is available (R34)", () => {
+  const failedNode = { 1: emptyNode(1, { state: "failed" }) };
+
+  assertEquals(appointmentAmong({ ...failedNode, ...OTHER_NODES }, { cluster: NODE_1_APPOINTED }), NODE_2_REPLACES_IT);
+  assertEquals(appointmentAmong(failedNode, { cluster: NODE_1_APPOINTED }), null);
+});
+
+Deno.test("a node that was replaced is appointed again if no other node is left (R34)", () => {
+  const cluster = bootstrapping({ bootstrapNode: 2, attempt: 2 });
+  // An incarnation is the ID of a data directory, here the one that node 1 created in the first attempt.
+  const nodes = { 1: emptyNode(1, { incarnation: 10 }), 2: downFor(5) };
+
+  assertEquals(appointmentAmong(nodes, { cluster }), { node: 1, after: 2 });
+});
+
+Deno.test("the node with a database to adopt is appointed (R34)", () => {
+  const nodes = { 1: emptyNode(1), 2: nodeWithDatabase(2), 3: emptyNode(3) };
+
+  assertEquals(appointmentAmong(nodes, { adopts: true }), { node: 2, after: 0 });
+});
+
+Deno.test("the node with a database to adopt is appointed even by a leader that expects none (R34)", () => {
+  const nodes = { 1: emptyNode(1), 2: emptyNode(2), 3: nodeWithDatabase(3) };
+
+  assertEquals(appointmentAmong(nodes, { adopts: false }), { node: 3, after: 0 });
+});
+
+Deno.test("a leader that is configured to adopt a database appoints no empty node (R34)", () => {
+  const nodes = { 1: emptyNode(1), 2: emptyNode(2), 3: emptyNode(3) };
+
+  assertEquals(appointmentAmong(nodes, { adopts: true }), null);
+});
+
+Deno.test("no node is appointed if the one with the database to adopt has failed (R34)", () => {
+  const nodes = { 1: emptyNode(1), 2: nodeWithDatabase(2, { state: "failed" }), 3: emptyNode(3) };
+
+  assertEquals(appointmentAmong(nodes, { adopts: true }), null);
+});
+
+Deno.test("no node is appointed if two have a database to adopt, even if one of them has failed (R34)", () => {
+  const bothWorking = { 1: nodeWithDatabase(1), 2: emptyNode(2), 3: nodeWithDatabase(3) };
+  const oneFailed = { ...bothWorking, 3: nodeWithDatabase(3, { state: "failed" }) };
+
+  assertEquals(appointmentAmong(bothWorking, { adopts: true }), null);
+  assertEquals(appointmentAmong(oneFailed, { adopts: true }), null);
+});
+
+Deno.test("an adoption waits up to failover_timeout for a node that may have a second database (R34)", () => {
+  for (const unknownNode of [unreachableFor(2000), WITHOUT_REPORT]) {
+    const nodes = { 1: nodeWithDatabase(1), 2: emptyNode(2), 3: unknownNode };
+
+    assertEquals(appointmentAmong(nodes, { adopts: true, waitedMs: FAILOVER_TIMEOUT_MS - 1 }), null);
+    assertEquals(appointmentAmong(nodes, { adopts: true, waitedMs: FAILOVER_TIMEOUT_MS }), { node: 1, after: 0 });
   }
 });
 
-Deno.test("the leader waits a while for all members to report, witnesses too (R34)", () => {
-  assertEquals(appointed({ 2: emptyNode(2) }, state(), 499), null);
-  assertEquals(appointed({ 2: emptyNode(2) }, state(), 500), [2, 0]);
+Deno.test("a node whose database is being adopted is never replaced (R34)", () => {
+  const cluster = bootstrapping({ bootstrapNode: 2, attempt: 1 });
 
-  const all = { 1: emptyNode(1), 2: emptyNode(2), 3: alive(null) };
-  assertEquals(appointed(all, state(), 0), [1, 0]);
-});
+  for (const brokenNode of [downFor(9999), emptyNode(2, { state: "failed" })]) {
+    const nodes = { 1: emptyNode(1), 2: brokenNode, 3: emptyNode(3) };
 
-Deno.test("with two sites, a member of the main site is preferred until failover_timeout has passed (R34)", () => {
-  const sites = { ...state(), members: membersById(member(1, { site: "west" }), member(2), member(3)) };
-  assertEquals(appointed({ 1: emptyNode(1), 2: emptyNode(2), 3: emptyNode(3) }, sites), [2, 0]);
-  assertEquals(appointed({ 1: emptyNode(1) }, sites, 4999), null);
-  assertEquals(appointed({ 1: emptyNode(1) }, sites, 5000), [1, 0]);
-});
-
-Deno.test("a failed or unreachable bootstrap node is replaced, and a working one is not (R34)", () => {
-  const rest = { 2: emptyNode(2), 3: emptyNode(3) };
-  const current = state(4);
-  const busy = emptyNode(1, { state: "starting" });
-
-  assertEquals(appointed({ ...rest, 1: busy }, current), null);
-  assertEquals(appointed({ ...rest, 1: unheard("silent", 4999) }, current), null);
-  assertEquals(appointed({ ...rest, 1: unheard("silent", 5000) }, current), [2, 4]);
-  assertEquals(appointed({ ...rest, 1: unheard("gone", 5) }, current), [2, 4]);
-
-  const failed = emptyNode(1, { state: "failed" });
-  assertEquals(appointed({ ...rest, 1: failed }, current), [2, 4]);
-  assertEquals(appointed({ 1: failed }, current), null);
-  assertEquals(appointed(rest, current, 4999), null);
-  assertEquals(appointed(rest, current, 5000), [2, 4]);
-});
-
-Deno.test("a bootstrap node whose attempt failed is appointed again if no other member is left (R34)", () => {
-  const initialized = emptyNode(1, { incarnation: 10 });
-  const current = state(2, 2);
-
-  assertEquals(appointed({ 1: initialized, 2: unheard("gone", 5) }, current), [1, 2]);
-});
-
-/** The reports of three nodes, of which those in `having` have a database to adopt. */
-function adopting(...having: number[]): Record<number, Observation> {
-  const all = [1, 2, 3].map((id) => [id, emptyNode(id, having.includes(id) ? { adopts: true } : {})]);
-  return Object.fromEntries(all);
-}
-
-/** The appointed node if the leader is configured to adopt a database. */
-function adopter(seen: Readonly<Record<number, Observation>>, current = state(), phaseMs = 10_000): number | null {
-  const input = policyInput(seen, { phaseMs });
-  const settings = { ...input.settings, adopts: true };
-  const { command } = decide(current, { ...input, settings });
-  return command?.type === "appoint" ? command.bootstrapNode : null;
-}
-
-Deno.test("the member whose database is adopted is the bootstrap node, and nobody creates another (R34)", () => {
-  assertEquals(adopter(adopting(2)), 2);
-  assertEquals(adopter(adopting()), null);
-  // This also holds if the leader itself is not configured to adopt.
-  assertEquals(appointed(adopting(3)), [3, 0]);
-
-  const failed = { 2: emptyNode(2, { adopts: true, state: "failed" }) };
-  assertEquals(adopter({ ...adopting(), ...failed }), null);
-});
-
-Deno.test("no database is adopted if two members have one, and the leader waits for missing reports (R34)", () => {
-  assertEquals(adopter(adopting(1, 3)), null);
-
-  const failed = { 3: emptyNode(3, { adopts: true, state: "failed" }) };
-  assertEquals(adopter({ ...adopting(1), ...failed }), null);
-
-  const silent = { ...adopting(1), 3: unheard("silent", 2000) };
-  const withoutReport = { ...adopting(1), 3: alive(null) };
-
-  for (const seen of [silent, withoutReport]) {
-    assertEquals(adopter(seen, state(), 4999), null);
-    assertEquals(adopter(seen, state(), 5000), 1);
-  }
-});
-
-Deno.test("a member whose database is being adopted is never replaced (R34)", () => {
-  const current = state(1, 2);
-  const rest = { 1: emptyNode(1), 3: emptyNode(3) };
-
-  for (const seen of [unheard("gone", 9999), emptyNode(2, { state: "failed" })]) {
-    assertEquals(adopter({ ...rest, 2: seen }, current), null);
+    assertEquals(appointmentAmong(nodes, { cluster, adopts: true }), null);
   }
 });

@@ -1,16 +1,19 @@
-// Tests which of the sealed members the Raft leader chooses as the next primary.
+// Tests which node the Raft leader chooses as the next primary, the "winner", during a failover.
 //
-// `membersSealedAt()` maps node IDs to their final LSNs. `outcome()` returns the leader's command and the node that it
-// selects, or what the leader waits for and null. In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and
-// 3, and node 2 wins epoch 2. `copy(id)` identifies a node's data directory (incarnation 10 * id by default). The
-// protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// - An epoch is the term of one primary. The leader's "grant" command gives the next epoch to the winner.
+// - A node "seals" when it stops following the old primary and reports where its WAL ends. Only sealed nodes can win.
+// - A winner is chosen only once the sealed nodes are certain to have every acknowledged commit between them.
+//
+// Unless a test says otherwise, node 1 was the primary of epoch 1, and acknowledged a commit once node 2 or 3 had it.
+// So either node 1 or both standbys must have sealed. `membersSealedAt()` maps node IDs to the LSNs at which they have.
+// `assertWording()` compares a text with its snapshot.
 
 import { assert, assertEquals } from "@std/assert";
 import { describeWinner } from "../../server/ha/history_messages.ts";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
-  copy,
+  copy as dataDirOf,
   grantAt,
   grantedState,
   member,
@@ -19,130 +22,225 @@ import {
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, sealedReport, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { fiveNodes, membersSealedAt, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
+import { fiveNodes, membersSealedAt, type ObservedMembers, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
-import type { ClusterState, EpochEndReason, Tags } from "../cluster/mod.ts";
+import type { ClusterState, EpochEndReason, GrantCommand, Tags } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./decision.ts";
+import type { AgentReport } from "./report/agent_report.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
-  assertEquals(outcome(membersSealedAt({ 2: 90, 3: 91 })), ["grant", 3]);
+/** Asserts that the leader chooses a winner, and returns its ID. */
+function winnerAmong(nodes: ObservedMembers, failover = sealingState()): number | null {
+  const [decision, winnerId] = outcome(nodes, failover);
+  assertEquals(decision, "grant");
+  return winnerId;
+}
 
-  const state = sealingState({
+/** Returns the leader's reasons for its choice, which the failover history records. */
+function reasonsForWinner(nodes: ObservedMembers, failover: ClusterState): GrantCommand["why"] {
+  const { command } = decide(failover, policyInput(nodes));
+  assert(command?.type === "grant");
+  return command.why;
+}
+
+/** A running node that has sealed at `lsn`. The other options are further fields of its report. */
+function sealedNode(id: number, { lsn, ...details }: { lsn: number } & Partial<AgentReport>): Observation {
+  return alive(sealedReport(id, lsn, details));
+}
+
+/** A node that sealed at `lsn`, and whose process has just exited. */
+function diedAfterSealing(id: number, { lsn }: { lsn: number }): Observation {
+  const downForMs = 50;
+  return unheard("gone", downForMs, sealedReport(id, lsn));
+}
+
+/** A failover among nodes with these tags, by node ID. */
+function failoverWithTags(tags: Readonly<Record<number, Partial<Tags>>>): ClusterState {
+  return sealingState({ members: membersById(...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} }))) });
+}
+
+/** A failover that began because node 1 failed in this way. */
+function failoverAfter(reason: EpochEndReason, cluster = openState()): ClusterState {
+  return applyAccepted(cluster, attemptCommand({ reason }));
+}
+
+/** A second failover, for epoch 3. Node 2 had won epoch 2, but failed before it accepted clients. */
+function failoverAfterNode2FailedToTakeOver(): ClusterState {
+  const attempt = attemptCommand({ epoch: 3, expected: { kind: "granted", epoch: 2 }, reason: "takeover_failed" });
+  return applyAccepted(grantedState(), attempt);
+}
+
+/** What a node reports once it has promised to follow no epoch before 3, and has sealed for that one. */
+const FOR_EPOCH_3 = { pledge: 3, sealed: 3 };
+const HIGH_PRIORITY = { failoverPriority: 200 };
+
+Deno.test("the node with the most WAL wins (R16)", () => {
+  const nodes = membersSealedAt({ 2: 90, 3: 91 });
+
+  assertEquals(winnerAmong(nodes), 3);
+});
+
+Deno.test("WAL of a later epoch wins over a higher LSN of an earlier epoch (R14)", () => {
+  const formerMemberId = 9;
+  const failoverForEpoch3 = sealingState({
     phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
-    grants: [grantAt(1), grantAt(2, { winner: copy(9) })],
+    grants: [grantAt(1), grantAt(2, { winner: dataDirOf(formerMemberId) })],
   });
-  const sealedAt = (id: number, epoch: number, lsn: number): Observation =>
-    alive(sealedReport(id, 0, { sealed: 3, position: { epoch, lsn } }));
+  const nodes = {
+    2: sealedNode(2, { lsn: 900, sealed: 3, position: { epoch: 1, lsn: 900 } }),
+    3: sealedNode(3, { lsn: 150, sealed: 3, position: { epoch: 2, lsn: 150 } }),
+  };
 
-  assertEquals(outcome({ 2: sealedAt(2, 1, 900), 3: sealedAt(3, 2, 150) }, state), ["grant", 3]);
+  assertEquals(winnerAmong(nodes, failoverForEpoch3), 3);
 });
 
-Deno.test("a tie is broken by priority, then for the former primary, then by the lowest ID (R16)", () => {
-  const equal = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
-  const withTags = (tags: Readonly<Record<number, Partial<Tags>>>): ClusterState =>
-    sealingState({ members: membersById(...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} }))) });
+Deno.test("the former primary wins a tie (R16)", () => {
+  const nodes = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
 
-  assertEquals(outcome(equal), ["grant", 1]);
-  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 })), ["grant", 2]);
-
-  const priority = withTags({ 3: { failoverPriority: 200 } });
-  assertEquals(outcome(equal, priority), ["grant", 3]);
-  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 100, 3: 99 }), priority), ["grant", 1]);
-
-  const nofailover = withTags({ 1: { nofailover: true }, 2: { nofailover: true } });
-  assertEquals(outcome(equal, nofailover), ["grant", 3]);
+  assertEquals(winnerAmong(nodes), 1);
 });
 
-Deno.test("a sealed member that has died is waited for only where the others don't cover (R2, R16)", () => {
-  const dead = unheard("gone", 50, sealedReport(3, 200));
-  assertEquals(outcome({ ...membersSealedAt({ 2: 100 }), 3: dead }), ["highest_unreachable", null]);
+Deno.test("the lowest ID wins a tie between standbys (R16)", () => {
+  const nodes = membersSealedAt({ 2: 100, 3: 100 });
 
-  const five = { ...membersSealedAt({ 2: 100, 4: 90, 5: 80 }), 3: dead };
-  assertEquals(outcome(five, fiveNodes()), ["grant", 2]);
+  assertEquals(winnerAmong(nodes), 2);
+});
 
+Deno.test("a higher failover priority wins a tie, even against the former primary (R16)", () => {
+  const failover = failoverWithTags({ 3: HIGH_PRIORITY });
+  const nodes = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
+
+  assertEquals(winnerAmong(nodes, failover), 3);
+});
+
+Deno.test("a higher failover priority does not make up for less WAL (R16)", () => {
+  const failover = failoverWithTags({ 3: HIGH_PRIORITY });
+  const nodes = membersSealedAt({ 1: 100, 2: 100, 3: 99 });
+
+  assertEquals(winnerAmong(nodes, failover), 1);
+});
+
+Deno.test("nodes with the nofailover tag are passed over (R16)", () => {
+  const failover = failoverWithTags({ 1: { nofailover: true }, 2: { nofailover: true } });
+  const nodes = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
+
+  assertEquals(winnerAmong(nodes, failover), 3);
+});
+
+Deno.test("a node with much WAL left to replay loses a tie (R13, R16)", () => {
+  const lsn = 1024 ** 3;
+  const nodes = { 2: sealedNode(2, { lsn, replayLsn: 100 }), 3: sealedNode(3, { lsn, replayLsn: lsn - 100 }) };
+
+  assertEquals(winnerAmong(nodes), 3);
+});
+
+Deno.test("a node that refuses client logins loses a tie", () => {
+  const nodes = { 2: sealedNode(2, { lsn: 100, loginsRefused: "a wrong rule" }), 3: sealedNode(3, { lsn: 100 }) };
+
+  assertEquals(winnerAmong(nodes), 3);
+});
+
+Deno.test("a node that another one cannot connect to loses a tie", () => {
+  const nodes = { 2: sealedNode(2, { lsn: 100 }), 3: sealedNode(3, { lsn: 100, unreachable: [2] }) };
+
+  assertEquals(winnerAmong(nodes), 3);
+});
+
+Deno.test("the leader waits for a dead node that may have the only copy of a commit (R2, R16)", () => {
+  const nodes = { 2: sealedNode(2, { lsn: 100 }), 3: diedAfterSealing(3, { lsn: 200 }) };
+
+  const [waitReason, winnerId] = outcome(nodes);
+
+  assertEquals(waitReason, "highest_unreachable");
+  assertEquals(winnerId, null);
+});
+
+Deno.test("the leader does not wait for a dead node if the others have every acknowledged commit (R2, R16)", () => {
+  // With five nodes, each commit is on two standbys, so on at least one besides node 3.
+  const nodes = { ...membersSealedAt({ 2: 100, 4: 90, 5: 80 }), 3: diedAfterSealing(3, { lsn: 200 }) };
+
+  assertEquals(winnerAmong(nodes, fiveNodes()), 2);
+});
+
+Deno.test("a forced failover does not wait for a dead node with more WAL (R16)", () => {
   const forced = sealingState({
     phase: { kind: "sealing", epoch: 2, attempt: { kind: "forced", target: null }, catchUp: null },
   });
+  const nodes = { 2: sealedNode(2, { lsn: 1 }), 3: diedAfterSealing(3, { lsn: 200 }) };
 
-  assertEquals(outcome({ ...membersSealedAt({ 2: 1 }), 3: dead }, forced), ["grant", 2]);
+  assertEquals(winnerAmong(nodes, forced), 2);
 });
 
-Deno.test("a primary with a persistent failure wins again only if the others don't cover the sync rule (R16)", () => {
-  const failedWith = (reason: EpochEndReason): ClusterState => applyAccepted(openState(), attemptCommand({ reason }));
-  const all = membersSealedAt({ 1: 200, 2: 90, 3: 100 });
+Deno.test("a primary that has merely crashed wins again if it has the most WAL (R16)", () => {
+  const nodes = membersSealedAt({ 1: 200, 2: 90, 3: 100 });
 
-  assertEquals(outcome(all, failedWith("postmaster_exited")), ["grant", 1]);
-  assertEquals(outcome(all, failedWith("disk_full")), ["grant", 3]);
-
-  const withoutNode3 = membersSealedAt({ 1: 200, 2: 90 });
-  assertEquals(outcome(withoutNode3, failedWith("disk_full")), ["grant", 1]);
+  assertEquals(winnerAmong(nodes, failoverAfter("postmaster_exited")), 1);
 });
 
-Deno.test("a failed winner counts toward coverage, but loses a tie (R2, R16)", () => {
-  const state = applyAccepted(
-    grantedState(),
-    attemptCommand({ epoch: 3, expected: { kind: "granted", epoch: 2 }, reason: "takeover_failed" }),
-  );
-  const seal = (id: number, lsn: number): Observation => alive(sealedReport(id, lsn, { pledge: 3, sealed: 3 }));
+Deno.test("a primary with a full disk is passed over once both standbys have sealed (R16)", () => {
+  const nodes = membersSealedAt({ 1: 200, 2: 90, 3: 100 });
 
-  // Node 2 has failed to take over, but is needed to cover the commits that node 1 acknowledged.
-  assertEquals(outcome({ 2: seal(2, 100), 3: seal(3, 100) }, state), ["grant", 3]);
-  assertEquals(outcome({ 2: seal(2, 100), 3: seal(3, 90) }, state), ["grant", 2]);
+  assertEquals(winnerAmong(nodes, failoverAfter("disk_full")), 3);
 });
 
-Deno.test("a failed member is not skipped for one that can never catch up with it (R16, R29)", () => {
+Deno.test("a primary with a full disk wins again if the sealed standby may lack commits (R16)", () => {
+  const nodes = membersSealedAt({ 1: 200, 2: 90 });
+
+  assertEquals(winnerAmong(nodes, failoverAfter("disk_full")), 1);
+});
+
+Deno.test("a node that has just failed to take over loses a tie (R2, R16)", () => {
+  // Its seal still counts: node 3 alone might lack commits.
+  const nodes = { 2: sealedNode(2, { lsn: 100, ...FOR_EPOCH_3 }), 3: sealedNode(3, { lsn: 100, ...FOR_EPOCH_3 }) };
+
+  assertEquals(winnerAmong(nodes, failoverAfterNode2FailedToTakeOver()), 3);
+});
+
+Deno.test("a node that has just failed to take over wins again if it has the most WAL (R2, R16)", () => {
+  const nodes = { 2: sealedNode(2, { lsn: 100, ...FOR_EPOCH_3 }), 3: sealedNode(3, { lsn: 90, ...FOR_EPOCH_3 }) };
+
+  assertEquals(winnerAmong(nodes, failoverAfterNode2FailedToTakeOver()), 2);
+});
+
+Deno.test("a failed primary is not passed over for a node that can never catch up with it (R16, R29)", () => {
+  // Node 3 cannot win: the cluster has registered another data directory (incarnation) than the one that it reports.
   const members = membersById(member(1), member(2), member(3, { incarnation: 31 }));
-  const state = applyAccepted(openState({ members }), attemptCommand({ reason: "takeover_failed" }));
-  // Node 3 has all WAL but an unregistered data directory, and node 2 has diverged.
-  const seen = {
-    1: alive(sealedReport(1, 200)),
-    2: alive(sealedReport(2, 150, { position: { epoch: 0, lsn: 150 } })),
-    3: alive(sealedReport(3, 200)),
+  const failover = failoverAfter("takeover_failed", openState({ members }));
+  const divergedPosition = { epoch: 0, lsn: 150 };
+  const nodes = {
+    1: sealedNode(1, { lsn: 200 }),
+    2: sealedNode(2, { lsn: 150, position: divergedPosition }),
+    3: sealedNode(3, { lsn: 200, incarnation: 30 }),
   };
 
-  assertEquals(outcome(seen, state), ["grant", 1]);
+  assertEquals(winnerAmong(nodes, failover), 1);
 });
 
-Deno.test("a member with a large replay backlog loses a tie (R13, R16)", () => {
-  const endLsn = 1 << 30;
-  const seen = {
-    2: alive(sealedReport(2, endLsn, { replayLsn: 100 })),
-    3: alive(sealedReport(3, endLsn, { replayLsn: endLsn - 100 })),
-  };
+Deno.test("the history says which tag made each node lose a tie", async (t) => {
+  const failover = failoverWithTags({ 1: { nofailover: true }, 3: HIGH_PRIORITY });
 
-  assertEquals(outcome(seen), ["grant", 3]);
+  const reasons = reasonsForWinner(membersSealedAt({ 1: 100, 2: 100, 3: 100 }), failover);
+
+  await assertWording(t, describeWinner(reasons, (id) => `node ${id}`));
 });
 
-Deno.test("a member that refuses client logins loses a tie", () => {
-  const locked = alive(sealedReport(2, 100, { loginsRefused: "a wrong rule" }));
-  assertEquals(outcome({ ...membersSealedAt({ 3: 100 }), 2: locked }), ["grant", 3]);
+Deno.test("the history says that a node with a higher priority lost for being behind", async (t) => {
+  const failover = failoverWithTags({ 1: { nofailover: true }, 3: HIGH_PRIORITY });
+
+  const reasons = reasonsForWinner(membersSealedAt({ 2: 100, 3: 99 }), failover);
+
+  await assertWording(t, describeWinner(reasons, (id) => `node ${id}`));
 });
 
-Deno.test("a grant says why each other member was not chosen", async (t) => {
-  const tags: Readonly<Record<number, Partial<Tags>>> = { 1: { nofailover: true }, 3: { failoverPriority: 200 } };
-  const state = sealingState({ members: membersById(...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} }))) });
-  const explanationFor = (lsns: Record<number, number>): string => {
-    const { command } = decide(state, policyInput(membersSealedAt(lsns), { phaseMs: 10_000 }));
-    return command?.type === "grant" ? describeWinner(command.why, (id) => `node ${id}`) : "";
-  };
+Deno.test("the history says why a node with more WAL than the winner was passed over (R16)", async (t) => {
+  const nodes = membersSealedAt({ 1: 200, 2: 90, 3: 100 });
 
-  await assertWording(t, explanationFor({ 1: 100, 2: 100, 3: 100 }));
-  await assertWording(t, explanationFor({ 2: 100, 3: 99 }));
-});
+  const reasons = reasonsForWinner(nodes, failoverAfter("postmaster_hung"));
 
-Deno.test("a member that another one can't connect to loses a tie", () => {
-  const cutOff = alive(sealedReport(3, 100, { unreachable: [2] }));
-  assertEquals(outcome({ ...membersSealedAt({ 2: 100 }), 3: cutOff }), ["grant", 3]);
-});
-
-Deno.test("the history explains why a sealed node with more WAL was no candidate (R16)", async (t) => {
-  const state = applyAccepted(openState(), attemptCommand({ reason: "postmaster_hung" }));
-  const { command } = decide(state, policyInput(membersSealedAt({ 1: 200, 2: 90, 3: 100 })));
-
-  assert(command?.type === "grant" && command.why?.kind === "highest");
-  assertEquals(command.why.others.map(({ id, lacks }) => [id, lacks]), [[1, "just_failed"], [2, "behind"]]);
-  await assertWording(t, describeWinner(command.why, (id) => `node${id}`));
+  assert(reasons?.kind === "highest");
+  const shortcomings = reasons.others.map(({ id, lacks }) => ({ id, lacks }));
+  assertEquals(shortcomings, [{ id: 1, lacks: "just_failed" }, { id: 2, lacks: "behind" }]);
+  await assertWording(t, describeWinner(reasons, (id) => `node${id}`));
 });

@@ -1,11 +1,10 @@
 // Tests the prediction, shown to users during an outage, of whether and when a failover will start.
 //
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3. `rule(standbys, k)` is a sync rule.
-// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
-// been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms (epoch, seal, grant,
-// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// By default, node 1 is the primary, and acknowledges a commit once node 2 or 3 has it. Node 2 is the Raft leader,
+// which decides on failovers, and is also the node that predicts. A test lists what that node knows of each node, by
+// ID. An agent is the pgraft process beside a PostgreSQL server, and a witness is a Raft voter without a database.
 
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { member, membersById, openState, rule, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import {
   alive,
@@ -15,7 +14,6 @@ import {
   report,
   unheard,
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import type { ClusterState } from "../../cluster/mod.ts";
 import { decide } from "../decide.ts";
 import type { Observation } from "../decision.ts";
 import type { AgentReport } from "../report/agent_report.ts";
@@ -23,165 +21,240 @@ import { type FailoverOutlook, predictFailover } from "./failover_outlook.ts";
 
 type ObservedNodes = Readonly<Record<number, Observation>>;
 
-/** The outlook on one node. By default that is node 2, as the Raft leader. */
-function outlookOf(
-  seen: ObservedNodes,
-  state: ClusterState = openState(),
-  { localId, leaderId } = { localId: 2, leaderId: 2 },
-): FailoverOutlook | null {
-  const input = policyInput(seen);
-  // The node that asks is connected to those that its report does not list.
-  const unreached = seen[localId]?.report?.unreachedNodes ?? [];
-  const voters = [1, 2, 3].map((id) => ({ id, isReached: !unreached.includes(id) }));
-  return predictFailover(state, input, decide(state, input), { leaderId, voters, localId });
-}
+const FAILOVER_TIMEOUT_MS = 5000;
 
-/** A standby that has received nothing from the primary for some time. */
-function cutOff(id: number, ms: number, patch: Partial<AgentReport> = {}): Observation {
-  const following = { epoch: 1, upstream: 1, streaming: false, silentMs: ms, refused: false, unreachedMs: ms };
-  return alive(report(id, { following, ...patch }));
-}
+const HEALTHY_STANDBYS = { 2: alive(report(2)), 3: alive(report(3)) };
+/** Part of the report of a node whose Raft connection to the primary is down. */
+const LOST_PRIMARY = { unreachedNodes: [1] };
 
-const STANDBYS = { 2: alive(report(2)), 3: alive(report(3)) };
-
-/** The faults that last until a timeout, by how long they have lasted. The tests' `failover_timeout` is 5 s. */
-const TIMED_FAULTS: Readonly<Record<string, (ms: number) => ObservedNodes>> = {
-  "a lost machine": (ms) => ({
-    1: unheard("silent", ms),
-    2: cutOff(2, ms, { unreachedNodes: [1] }),
-    3: cutOff(3, ms, { unreachedNodes: [1] }),
-  }),
-  "a dead agent": (ms) => ({ 1: unheard("gone", ms), ...STANDBYS }),
-  "a blocked port": (ms) => ({ 1: alive(primaryReport()), 2: cutOff(2, ms), 3: cutOff(3, ms) }),
-};
-
-Deno.test("the predicted time of a failover is when the policy starts it", () => {
-  for (const [name, seenAfter] of Object.entries(TIMED_FAULTS)) {
-    const outlook = outlookOf(seenAfter(2000));
-    assertEquals(outlook && "inMs" in outlook && outlook.inMs, 3000, name);
-    assertEquals(decide(openState(), policyInput(seenAfter(4999))).command, null, name);
-    assertEquals(decide(openState(), policyInput(seenAfter(5000))).command?.type, "attempt", name);
-    assertEquals(outlookOf(seenAfter(5000)), { kind: "starting" }, name);
-  }
-});
-
-Deno.test("a stalled primary's failover is due a timeout after its last commit", () => {
-  const stalled = alive(primaryReport({ isStalled: true }), { sinceCommitMs: 4000 });
-  assertEquals(outlookOf({ 1: stalled, ...STANDBYS }), { kind: "due", inMs: 1000 });
-});
-
-Deno.test("a failover for a full disk is due from the first report, and counts down although test commits succeed", () => {
-  const withDiskSpace = { 2: alive(report(2, { hasRoom: true })), 3: alive(report(3, { hasRoom: true })) };
-  const full = (others: Partial<AgentReport>): ObservedNodes => ({
-    1: alive(primaryReport({ isDiskFull: true }, others)),
-    ...withDiskSpace,
-  });
-
-  assertEquals(outlookOf(full({})), { kind: "due", inMs: 5000 });
-
-  const checked = { 2: alive(report(2, { hasSystemError: false })), 3: alive(report(3, { hasSystemError: false })) };
-  assertEquals(outlookOf({ ...full({ hasSystemError: true, systemErrorMs: 3000 }), ...checked }), {
-    kind: "due",
-    inMs: 2000,
-  });
-});
-
-Deno.test("a failover is not ruled out while commits wait for standbys that have yet to try reconnecting", () => {
-  const waiting = (sinceCommitMs: number): ObservedNodes => ({
-    1: alive(primaryReport({ standbys: [] }), { sinceCommitMs }),
-    ...STANDBYS,
-  });
-
-  assertEquals(outlookOf(waiting(2000)), { kind: "due_unless_reconnected", inMs: 3000 });
-  assertEquals(outlookOf(waiting(6000)), { kind: "none", why: "not_failed" });
-});
-
-Deno.test("an outage that no failover will end is reported with the reason", () => {
-  const lost = { 1: unheard("silent", 2000), 2: cutOff(2, 2000), 3: cutOff(3, 2000) };
-  const tagged = membersById(member(1), ...[2, 3].map((id) => member(id, { tags: { nofailover: true } })));
-  const pair = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
-  const away = openState({ members: membersById({ ...member(1), away: true }, member(2), member(3)) });
-  const cases = [
-    ["paused", lost, openState({ paused: true })],
-    ["uncovered", { ...lost, 3: unheard("gone", 2000) }, openState()],
-    ["uncovered", lost, openState({ mode: "off", rules: [rule([], 0)] })],
-    ["no_successor", lost, openState({ members: tagged })],
-    ["no_successor", { 1: alive(primaryReport({ isStalled: true })), ...STANDBYS }, openState({ members: tagged })],
-    ["away", { 1: unheard("gone", 9000), ...STANDBYS }, away],
-    ["degrades", { 1: alive(primaryReport()), 2: cutOff(2, 2000) }, pair],
-    ["not_failed", { 1: alive(primaryReport({ isDiskFull: true })), ...STANDBYS }, openState()],
-  ] as const;
-
-  for (const [why, seen, state] of cases) assertEquals(outlookOf(seen, state), { kind: "none", why });
-});
-
-Deno.test("a crash starts a failover at once, which is blocked until enough nodes have sealed", () => {
-  const crashed = { 1: alive(report(1, failed("postmaster_exited"))), ...STANDBYS };
-  assertEquals(outlookOf(crashed), { kind: "starting" });
-  assertEquals(outlookOf(crashed, sealingState()), { kind: "blocked" });
-  // During a pause, the primary is restarted instead.
-  assertEquals(outlookOf(crashed, openState({ paused: true })), null);
-});
-
+/** Node 2 is the only standby, and node 3 is a witness. */
+const WITH_WITNESS = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
 /** Node 4 is a read replica. */
 const WITH_REPLICA = openState({
   members: membersById(member(1), member(2), member(3), { ...member(4), isReplica: true }),
 });
-const LOST_PRIMARY = { unreachedNodes: [1] };
+
+/** The prediction of the node `localId`. */
+function outlookOf(
+  nodes: ObservedNodes,
+  { cluster = openState(), localId = 2, leaderId = 2 } = {},
+): FailoverOutlook | null {
+  const input = policyInput(nodes);
+  const unreached = nodes[localId]?.report?.unreachedNodes ?? [];
+  const voters = [1, 2, 3].map((id) => ({ id, isReached: !unreached.includes(id) }));
+  return predictFailover(cluster, input, decide(cluster, input), { leaderId, voters, localId });
+}
+
+/** Whether the leader really starts a failover. */
+function startsFailover(nodes: ObservedNodes): boolean {
+  const { command } = decide(openState(), policyInput(nodes));
+  if (command !== null) assertEquals(command.type, "attempt");
+  return command !== null;
+}
+
+function unreachableFor(ms: number): Observation {
+  return unheard("silent", ms);
+}
+
+function agentDownFor(ms: number): Observation {
+  return unheard("gone", ms);
+}
+
+/** A standby that has received nothing from the primary for `forMs`. */
+function cutOff(id: number, { forMs, ...patch }: { forMs: number } & Partial<AgentReport>): Observation {
+  const following = { epoch: 1, upstream: 1, streaming: false, silentMs: forMs, refused: false, unreachedMs: forMs };
+  return alive(report(id, { following, ...patch }));
+}
+
+/** Faults of the primary that cause a failover after failover_timeout, by how long they have lasted. */
+const TIMED_FAULTS: Readonly<Record<string, (forMs: number) => ObservedNodes>> = {
+  "a lost machine": (forMs) => ({
+    1: unreachableFor(forMs),
+    2: cutOff(2, { forMs, ...LOST_PRIMARY }),
+    3: cutOff(3, { forMs, ...LOST_PRIMARY }),
+  }),
+  "a dead agent": (forMs) => ({ 1: agentDownFor(forMs), ...HEALTHY_STANDBYS }),
+  "a blocked port": (forMs) => ({ 1: alive(primaryReport()), 2: cutOff(2, { forMs }), 3: cutOff(3, { forMs }) }),
+};
+
+for (const [fault, nodesAfter] of Object.entries(TIMED_FAULTS)) {
+  Deno.test(`the failover for ${fault} is predicted for when failover_timeout expires`, () => {
+    const outlook = outlookOf(nodesAfter(2000));
+
+    assert(outlook && "inMs" in outlook);
+    assertEquals(outlook.inMs, FAILOVER_TIMEOUT_MS - 2000);
+  });
+
+  Deno.test(`the failover for ${fault} starts at the predicted time`, () => {
+    assertEquals(startsFailover(nodesAfter(FAILOVER_TIMEOUT_MS - 1)), false);
+    assertEquals(startsFailover(nodesAfter(FAILOVER_TIMEOUT_MS)), true);
+    assertEquals(outlookOf(nodesAfter(FAILOVER_TIMEOUT_MS)), { kind: "starting" });
+  });
+}
+
+Deno.test("the failover for a stalled primary counts from its last commit", () => {
+  const nodes = { 1: alive(primaryReport({ isStalled: true }), { sinceCommitMs: 4000 }), ...HEALTHY_STANDBYS };
+
+  assertEquals(outlookOf(nodes), { kind: "due", inMs: FAILOVER_TIMEOUT_MS - 4000 });
+});
+
+Deno.test("the failover for a full disk is due from the first report, if the standbys have space", () => {
+  const nodes = {
+    1: alive(primaryReport({ isDiskFull: true })),
+    2: alive(report(2, { hasRoom: true })),
+    3: alive(report(3, { hasRoom: true })),
+  };
+
+  assertEquals(outlookOf(nodes), { kind: "due", inMs: FAILOVER_TIMEOUT_MS });
+});
+
+Deno.test("the failover for a full disk counts down although the primary still commits", () => {
+  const nodes = {
+    1: alive(primaryReport({ isDiskFull: true }, { hasSystemError: true, systemErrorMs: 3000 }), { sinceCommitMs: 0 }),
+    2: alive(report(2, { hasSystemError: false })),
+    3: alive(report(3, { hasSystemError: false })),
+  };
+
+  assertEquals(outlookOf(nodes), { kind: "due", inMs: FAILOVER_TIMEOUT_MS - 3000 });
+});
+
+Deno.test("a primary without connected standbys may fail over only until failover_timeout has passed", () => {
+  // The standbys report nothing wrong, as they do until they have tried to reconnect.
+  const recently = { 1: alive(primaryReport({ standbys: [] }), { sinceCommitMs: 2000 }), ...HEALTHY_STANDBYS };
+  const tooLong = { 1: alive(primaryReport({ standbys: [] }), { sinceCommitMs: 6000 }), ...HEALTHY_STANDBYS };
+
+  assertEquals(outlookOf(recently), { kind: "due_unless_reconnected", inMs: FAILOVER_TIMEOUT_MS - 2000 });
+  assertEquals(outlookOf(tooLong), { kind: "none", why: "not_failed" });
+});
+
+const PRIMARY_UNREACHABLE = { 1: unreachableFor(2000), 2: cutOff(2, { forMs: 2000 }), 3: cutOff(3, { forMs: 2000 }) };
+
+Deno.test("no failover is predicted while failover is paused", () => {
+  const cluster = openState({ paused: true });
+
+  assertEquals(outlookOf(PRIMARY_UNREACHABLE, { cluster }), { kind: "none", why: "paused" });
+});
+
+Deno.test("no failover is predicted if a standby that is down may have the only copy of a commit", () => {
+  const nodes = { ...PRIMARY_UNREACHABLE, 3: agentDownFor(2000) };
+
+  assertEquals(outlookOf(nodes), { kind: "none", why: "uncovered" });
+});
+
+Deno.test("no failover is predicted with asynchronous replication, where the standbys may lack commits", () => {
+  const cluster = openState({ mode: "off", rules: [rule([], 0)] });
+
+  assertEquals(outlookOf(PRIMARY_UNREACHABLE, { cluster }), { kind: "none", why: "uncovered" });
+});
+
+Deno.test("no failover is predicted if all standbys have the nofailover tag", () => {
+  const tags = { nofailover: true };
+  const cluster = openState({ members: membersById(member(1), member(2, { tags }), member(3, { tags })) });
+  const primaryStalled = { 1: alive(primaryReport({ isStalled: true })), ...HEALTHY_STANDBYS };
+
+  assertEquals(outlookOf(PRIMARY_UNREACHABLE, { cluster }), { kind: "none", why: "no_successor" });
+  assertEquals(outlookOf(primaryStalled, { cluster }), { kind: "none", why: "no_successor" });
+});
+
+Deno.test("no failover is predicted if the primary's agent was stopped on purpose", () => {
+  const cluster = openState({ members: membersById(member(1, { away: true }), member(2), member(3)) });
+  const nodes = { 1: agentDownFor(9000), ...HEALTHY_STANDBYS };
+
+  assertEquals(outlookOf(nodes, { cluster }), { kind: "none", why: "away" });
+});
+
+Deno.test("no failover is predicted if the primary will continue without its only standby", () => {
+  const nodes = { 1: alive(primaryReport()), 2: cutOff(2, { forMs: 2000 }) };
+
+  assertEquals(outlookOf(nodes, { cluster: WITH_WITNESS }), { kind: "none", why: "degrades" });
+});
+
+Deno.test("no failover is predicted for a full disk if no standby reports free space", () => {
+  const nodes = { 1: alive(primaryReport({ isDiskFull: true })), ...HEALTHY_STANDBYS };
+
+  assertEquals(outlookOf(nodes), { kind: "none", why: "not_failed" });
+});
+
+const PRIMARY_CRASHED = { 1: alive(report(1, failed("postmaster_exited"))), ...HEALTHY_STANDBYS };
+
+Deno.test("a crash starts a failover at once", () => {
+  assertEquals(outlookOf(PRIMARY_CRASHED), { kind: "starting" });
+});
+
+Deno.test("a failover that has started is blocked until enough nodes have reported the end of their WAL", () => {
+  const failingOver = sealingState();
+
+  assertEquals(outlookOf(PRIMARY_CRASHED, { cluster: failingOver }), { kind: "blocked" });
+});
+
+Deno.test("nothing is predicted for a crash while failover is paused, because the primary is restarted", () => {
+  assertEquals(outlookOf(PRIMARY_CRASHED, { cluster: openState({ paused: true }) }), null);
+});
 
 Deno.test("a witness does not rule out a failover while the leader is cut off from the primary", () => {
-  const pair = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
-  const linkFailed = { 1: alive(primaryReport({ standbys: [] })), 2: cutOff(2, 2000, LOST_PRIMARY) };
-  const portBlocked = { ...linkFailed, 2: cutOff(2, 2000) };
-  const witness = { localId: 3, leaderId: 2 };
+  const nodes = { 1: alive(primaryReport({ standbys: [] })), 2: cutOff(2, { forMs: 2000, ...LOST_PRIMARY }) };
 
-  assertEquals(outlookOf(linkFailed, pair, witness), { kind: "leader_cut_off" });
-  assertEquals(outlookOf(portBlocked, pair, witness), { kind: "none", why: "degrades" });
+  assertEquals(outlookOf(nodes, { cluster: WITH_WITNESS, localId: 3 }), { kind: "leader_cut_off" });
+});
+
+Deno.test("a witness rules out a failover if the leader has lost only its WAL stream from the primary", () => {
+  const nodes = { 1: alive(primaryReport({ standbys: [] })), 2: cutOff(2, { forMs: 2000 }) };
+
+  assertEquals(outlookOf(nodes, { cluster: WITH_WITNESS, localId: 3 }), { kind: "none", why: "degrades" });
 });
 
 Deno.test("a read replica does not rule out a failover while the leader is cut off from the primary", () => {
-  const seen = { 1: alive(primaryReport()), 2: alive(report(2, LOST_PRIMARY)), 3: alive(report(3, LOST_PRIMARY)) };
+  const nodes = { 1: alive(primaryReport()), 2: alive(report(2, LOST_PRIMARY)), 3: alive(report(3, LOST_PRIMARY)) };
 
-  assertEquals(outlookOf(seen, WITH_REPLICA, { localId: 4, leaderId: 2 }), { kind: "leader_cut_off" });
+  assertEquals(outlookOf(nodes, { cluster: WITH_REPLICA, localId: 4 }), { kind: "leader_cut_off" });
 });
 
-Deno.test("the voters predict a failover although a read replica still reaches the primary", () => {
-  const seen = {
-    1: unheard("silent", 4000),
-    2: cutOff(2, 4000, LOST_PRIMARY),
-    3: cutOff(3, 4000, LOST_PRIMARY),
+Deno.test("the standbys predict a failover although a read replica still reaches the primary", () => {
+  const nodes = {
+    1: unreachableFor(4000),
+    2: cutOff(2, { forMs: 4000, ...LOST_PRIMARY }),
+    3: cutOff(3, { forMs: 4000, ...LOST_PRIMARY }),
     4: alive(report(4)),
   };
 
   for (const localId of [2, 3]) {
-    assertEquals(outlookOf(seen, WITH_REPLICA, { localId, leaderId: 2 }), { kind: "due", inMs: 1000 });
+    assertEquals(outlookOf(nodes, { cluster: WITH_REPLICA, localId }), {
+      kind: "due",
+      inMs: FAILOVER_TIMEOUT_MS - 4000,
+    });
   }
 });
 
-Deno.test("another node's link to the primary rules out a failover only if that node is the leader", () => {
-  const seen = { 1: unheard("silent", 9000), 2: cutOff(2, 9000, LOST_PRIMARY), 3: alive(report(3)) };
+const ONLY_NODE_3_REACHES_PRIMARY = {
+  1: unreachableFor(9000),
+  2: cutOff(2, { forMs: 9000, ...LOST_PRIMARY }),
+  3: alive(report(3)),
+};
 
-  assertEquals(outlookOf(seen, openState(), { localId: 2, leaderId: 3 }), { kind: "none", why: "reached_by_others" });
-  assertEquals(decide(openState(), policyInput(seen)).command?.type, "attempt");
-  assertEquals(outlookOf(seen, openState(), { localId: 2, leaderId: 2 }), { kind: "starting" });
+Deno.test("a follower that has lost the primary rules out a failover if the leader still reaches it", () => {
+  assertEquals(outlookOf(ONLY_NODE_3_REACHES_PRIMARY, { leaderId: 3 }), { kind: "none", why: "reached_by_others" });
 });
 
-Deno.test("a follower does not rule out a failover for lack of a standby that the leader reaches", () => {
-  const seenByLeader = (unreachedNodes: number[]): ObservedNodes => ({
-    1: unheard("silent", 2000),
-    2: cutOff(2, 2000, { unreachedNodes }),
-    3: unheard("silent", 9000),
-    4: cutOff(4, 2000, { unreachedNodes: [1, 3] }),
-  });
-  const replica = { localId: 4, leaderId: 2 };
-
-  assertEquals(outlookOf(seenByLeader([1]), WITH_REPLICA, replica), null);
-  assertEquals(outlookOf(seenByLeader([1, 3]), WITH_REPLICA, replica), { kind: "none", why: "uncovered" });
+Deno.test("a leader that has lost the primary starts a failover although a follower still reaches it", () => {
+  assertEquals(outlookOf(ONLY_NODE_3_REACHES_PRIMARY, { leaderId: 2 }), { kind: "starting" });
+  assertEquals(startsFailover(ONLY_NODE_3_REACHES_PRIMARY), true);
 });
 
-Deno.test("a follower predicts nothing under a leader that sends no reports, such as a witness", () => {
-  const pair = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
-  const seen = { 1: unheard("silent", 9000), 2: cutOff(2, 9000, LOST_PRIMARY) };
+Deno.test("a follower rules out a failover for lack of a standby only if the leader has lost that standby too", () => {
+  const seenByReplica = {
+    1: unreachableFor(2000),
+    3: unreachableFor(9000),
+    4: cutOff(4, { forMs: 2000, unreachedNodes: [1, 3] }),
+  };
+  const leaderReachesNode3 = { ...seenByReplica, 2: cutOff(2, { forMs: 2000, unreachedNodes: [1] }) };
+  const leaderLostNode3 = { ...seenByReplica, 2: cutOff(2, { forMs: 2000, unreachedNodes: [1, 3] }) };
 
-  assertEquals(outlookOf(seen, pair, { localId: 2, leaderId: 3 }), null);
+  assertEquals(outlookOf(leaderReachesNode3, { cluster: WITH_REPLICA, localId: 4 }), null);
+  assertEquals(outlookOf(leaderLostNode3, { cluster: WITH_REPLICA, localId: 4 }), { kind: "none", why: "uncovered" });
+});
+
+Deno.test("a follower predicts nothing if the leader is a witness, which sends no reports", () => {
+  const nodes = { 1: unreachableFor(9000), 2: cutOff(2, { forMs: 9000, ...LOST_PRIMARY }) };
+
+  assertEquals(outlookOf(nodes, { cluster: WITH_WITNESS, leaderId: 3 }), null);
 });
