@@ -1,3 +1,8 @@
+/**
+ * Tests how a router's pool of threads ends. Thread 0 accepts the clients, and starts thread 1 once it has enough.
+ *
+ * @module
+ */
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { until } from "../../tests/kits/nodes/mod.ts";
 import type { LoopSettings, ThreadCommand } from "./data_path/ipc/messages.ts";
@@ -7,6 +12,10 @@ import { ThreadPool } from "./thread_pool.ts";
 const HOST = "127.0.0.1";
 /** Enough rounds that one leaked descriptor per round exceeds those that Deno itself keeps open. */
 const ROUNDS = 8;
+const CLIENTS_OF_SECOND_THREAD = 3;
+/** A routing command that lacks its table, which makes a thread throw a TypeError about "undefined". */
+const MALFORMED_COMMAND = { kind: "table", hba: new Map() } as unknown as ThreadCommand;
+/** Only `threads` matters here. */
 const SETTINGS: LoopSettings = {
   listen: { read_write: { host: HOST, port: 0 }, read_only: null },
   access: { hba: "host all all all trust", guarded: ["postgres"] },
@@ -30,36 +39,46 @@ function countFiles(): number {
   return [...Deno.readDirSync("/proc/self/fd")].length;
 }
 
-/** Deno closes a worker's own files some time after its end. */
-async function untilFilesClosed(before: number): Promise<void> {
+/** Repeats a scenario, and waits until it has left no files open. Deno closes a worker's some time after its end. */
+async function repeatWithoutLeak(scenario: () => Promise<void>): Promise<void> {
+  const before = countFiles();
+  for (let round = 0; round < ROUNDS; round++) await scenario();
   await until(() => countFiles() < before + ROUNDS || null, { what: `about ${before} files are open again` });
+}
+
+/** Creates a pool, and a function that asks it for the number of clients of each thread. */
+function createPool(): { pool: ThreadPool; countClients: () => Promise<readonly number[]> } {
+  let reply = Promise.withResolvers<readonly number[]>();
+  let requestId = 0;
+  const pool = new ThreadPool(SETTINGS, (event, thread) => {
+    // Thread 0 replies for all.
+    if (thread === 0 && event.kind === "reply" && event.reply && "threads" in event.reply) {
+      reply.resolve(event.reply.threads);
+    }
+  });
+  const countClients = (): Promise<readonly number[]> => {
+    reply = Promise.withResolvers();
+    requestId += 1;
+    pool.send({ kind: "request", id: requestId, request: { kind: "stats" } });
+    return reply.promise;
+  };
+  return { pool, countClients };
 }
 
 /** Runs a test with a pool of two threads, each of which has clients that have sent nothing yet. */
 async function withPool(run: (pool: ThreadPool, clients: readonly Deno.TcpConn[]) => Promise<void>): Promise<void> {
-  const stats: { threads: readonly number[] } = { threads: [] };
-  let statsReceived = Promise.withResolvers<void>();
-  const pool = new ThreadPool(SETTINGS, (event, loop) => {
-    if (event.kind !== "reply" || loop > 0 || !event.reply || !("threads" in event.reply)) {
-      return;
-    }
-    stats.threads = event.reply.threads;
-    statsReceived.resolve();
-  });
-
-  const ports = await pool.start();
+  const { pool, countClients } = createPool();
+  const port = (await pool.start()).read_write ?? 0;
   pool.send({ kind: "table", table: EMPTY_ROUTING_TABLE, hba: new Map() });
   const clients: Deno.TcpConn[] = [];
   try {
-    for (let id = 1; (stats.threads[1] ?? 0) < 3; id++) {
-      const port = ports.read_write ?? 0;
+    let perThread: readonly number[] = [];
+    while ((perThread[1] ?? 0) < CLIENTS_OF_SECOND_THREAD) {
       // While the second thread starts, more clients would only use up the connection limit.
-      if (clients.length < SETTINGS.maxConnections || stats.threads.length > 1) {
+      if (clients.length < SETTINGS.maxConnections || perThread.length > 1) {
         clients.push(await Deno.connect({ hostname: HOST, port }));
       }
-      statsReceived = Promise.withResolvers();
-      pool.send({ kind: "request", id, request: { kind: "stats" } });
-      await statsReceived.promise;
+      perThread = await countClients();
     }
 
     await run(pool, clients);
@@ -75,30 +94,26 @@ async function assertAllDisconnected(clients: readonly Deno.TcpConn[]): Promise<
   }
 }
 
-Deno.test("the failure of one thread stops the whole pool, which reports the error", async () => {
-  const before = countFiles();
-  for (let round = 0; round < ROUNDS; round++) {
-    const loop = round % 2;
-    await withPool(async (pool, clients) => {
-      // A command without its table makes the thread throw.
-      pool.sendTo(loop, { kind: "table", hba: new Map() } as unknown as ThreadCommand);
-      assertStringIncludes(await pool.ended ?? "", "undefined");
-      await assertAllDisconnected(clients);
-    });
-  }
+for (const thread of [0, 1]) {
+  Deno.test(`a failure of thread ${thread} ends the whole pool with its error`, () =>
+    repeatWithoutLeak(() =>
+      withPool(async (pool, clients) => {
+        pool.sendTo(thread, MALFORMED_COMMAND);
+        const failure = await pool.ended;
 
-  await untilFilesClosed(before);
-});
+        assertStringIncludes(failure ?? "", "undefined");
+        await assertAllDisconnected(clients);
+      })
+    ));
+}
 
-Deno.test("stopping a pool disconnects all clients, and reports no failure", async () => {
-  const before = countFiles();
-  for (let round = 0; round < ROUNDS; round++) {
-    await withPool(async (pool, clients) => {
+Deno.test("stop() ends the whole pool without an error", () =>
+  repeatWithoutLeak(() =>
+    withPool(async (pool, clients) => {
       await pool.stop();
-      assertEquals(await pool.ended, null);
-      await assertAllDisconnected(clients);
-    });
-  }
+      const failure = await pool.ended;
 
-  await untilFilesClosed(before);
-});
+      assertEquals(failure, null);
+      await assertAllDisconnected(clients);
+    })
+  ));

@@ -1,53 +1,92 @@
-// Tests the detection of standalone routers whose address no rule of pg_hba.conf admits.
+/**
+ * A standalone router runs on an application's host. No client can log in through it unless pg_hba.conf admits its
+ * address. A node learns that address from the router's polls of its API, provided that they take the same path as
+ * connections to PostgreSQL.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { parseHba } from "../../pg/protocol/mod.ts";
 import { admitsAnyHost } from "../postgres/unsafe_hba.ts";
 import { StandaloneAddresses } from "./unadmitted.ts";
 
-const ROUTER = "10.1.0.5";
+const ROUTER_ADDRESS = "10.1.0.5";
+const ROUTER_TOKEN = "web";
+const POSTGRES_HOST = "db1";
 
-const RULES: readonly (readonly [name: string, rules: readonly string[], isAdmitted: boolean])[] = [
-  ["a rule for its network", ["hostssl shop shop 10.1.0.0/16 scram-sha-256"], true],
-  ["a rule with a host name", ["host all all app.example.com scram-sha-256"], true],
-  ["a rule for samehost", ["host all all samehost scram-sha-256"], true],
-  ["a rule for samenet", ["host all all samenet scram-sha-256"], true],
-  ["a rule after the rejection of one user", ["host all bob all reject", "host all all all md5"], true],
-  ["no rules", [], false],
-  ["a rule for another network", ["host all all 10.0.0.0/24 scram-sha-256"], false],
-  ["a rule for replication", ["host replication all all scram-sha-256"], false],
-  ["a rule for the Unix socket", ["local all all peer"], false],
-  ["a rule after the rejection of its network", ["host all all 10.1.0.0/16 reject", "host all all all md5"], false],
+function admitsRouter(rules: readonly string[]): boolean {
+  const hasTls = true;
+  return admitsAnyHost(parseHba(rules.join("\n")), [ROUTER_ADDRESS], hasTls);
+}
+
+const ADMITTING = [
+  { name: "a rule for its network", rules: ["hostssl shop shop 10.1.0.0/16 scram-sha-256"] },
+  // Only PostgreSQL can resolve the next three, so they count as a match.
+  { name: "a rule with a host name", rules: ["host all all app.example.com scram-sha-256"] },
+  { name: "a rule for samehost", rules: ["host all all samehost scram-sha-256"] },
+  { name: "a rule for samenet", rules: ["host all all samenet scram-sha-256"] },
+  { name: "a rule after the rejection of one user", rules: ["host all bob all reject", "host all all all md5"] },
 ];
 
-for (const [name, rules, isAdmitted] of RULES) {
-  Deno.test(`a router is ${isAdmitted ? "admitted" : "not admitted"} with ${name}`, () => {
-    assertEquals(admitsAnyHost(parseHba(rules.join("\n")), [ROUTER], true), isAdmitted);
+for (const { name, rules } of ADMITTING) {
+  Deno.test(`a router is admitted by ${name}`, () => {
+    assertEquals(admitsRouter(rules), true);
   });
 }
 
-const POLLS: readonly (readonly [name: string, from: string, apiHost: string | undefined, seen: string[]])[] = [
-  ["to PostgreSQL's host", ROUTER, "db1", [ROUTER]],
-  ["to a dual-stack socket", `::ffff:${ROUTER}`, "db1", [ROUTER]],
-  ["through loopback", "127.0.0.1", "127.0.0.1", []],
-  ["through a load balancer", "10.0.0.100", "api.example.com", []],
-  ["through a proxy on the node's host", "127.0.0.1", "db1", []],
-  ["through the proxy in the router's environment", "10.0.0.200", undefined, []],
+const NOT_ADMITTING = [
+  { name: "an empty pg_hba.conf", rules: [] },
+  { name: "a rule for another network", rules: ["host all all 10.0.0.0/24 scram-sha-256"] },
+  { name: "a rule for replication", rules: ["host replication all all scram-sha-256"] },
+  { name: "a rule for the Unix socket", rules: ["local all all peer"] },
+  {
+    name: "a rule after the rejection of its network",
+    rules: ["host all all 10.1.0.0/16 reject", "host all all all md5"],
+  },
 ];
 
-for (const [name, from, apiHost, seen] of POLLS) {
-  Deno.test(`a poll ${name} ${seen.length > 0 ? "shows" : "does not show"} a standalone router's address`, () => {
-    const addresses = new StandaloneAddresses("db1", { nowMs: () => 0 });
-
-    addresses.record("web", from, apiHost);
-
-    assertEquals(addresses.list().map(({ address }) => address), seen);
+for (const { name, rules } of NOT_ADMITTING) {
+  Deno.test(`a router is not admitted by ${name}`, () => {
+    assertEquals(admitsRouter(rules), false);
   });
 }
 
-Deno.test("the address of a standalone router that has stopped polling is forgotten", () => {
+/** The addresses that a node learns from one poll. `sentTo` is undefined if the router may have used a proxy. */
+function addressesAfterPoll({ from, sentTo }: { from: string; sentTo: string | undefined }): string[] {
+  const addresses = new StandaloneAddresses(POSTGRES_HOST, { nowMs: () => 0 });
+  addresses.record(ROUTER_TOKEN, from, sentTo);
+  return addresses.list().map(({ address }) => address);
+}
+
+Deno.test("a poll to PostgreSQL's host reveals a router's address", () => {
+  const addresses = addressesAfterPoll({ from: ROUTER_ADDRESS, sentTo: POSTGRES_HOST });
+
+  assertEquals(addresses, [ROUTER_ADDRESS]);
+});
+
+Deno.test("a poll to a dual-stack socket reveals a router's IPv4 address", () => {
+  const addresses = addressesAfterPoll({ from: `::ffff:${ROUTER_ADDRESS}`, sentTo: POSTGRES_HOST });
+
+  assertEquals(addresses, [ROUTER_ADDRESS]);
+});
+
+const INDIRECT_POLLS = [
+  { through: "loopback", from: "127.0.0.1", sentTo: "127.0.0.1" },
+  { through: "a load balancer", from: "10.0.0.100", sentTo: "api.example.com" },
+  { through: "a proxy on the node's host", from: "127.0.0.1", sentTo: POSTGRES_HOST },
+  { through: "the proxy in the router's environment", from: "10.0.0.200", sentTo: undefined },
+];
+
+for (const { through, ...poll } of INDIRECT_POLLS) {
+  Deno.test(`a poll through ${through} does not reveal a router's address`, () => {
+    assertEquals(addressesAfterPoll(poll), []);
+  });
+}
+
+Deno.test("the address of a router that has not polled for a minute is forgotten", () => {
   let nowMs = 0;
-  const addresses = new StandaloneAddresses("db1", { nowMs: () => nowMs });
-  addresses.record("web", ROUTER, "db1");
+  const addresses = new StandaloneAddresses(POSTGRES_HOST, { nowMs: () => nowMs });
+  addresses.record(ROUTER_TOKEN, ROUTER_ADDRESS, POSTGRES_HOST);
 
   nowMs = 60_000;
 

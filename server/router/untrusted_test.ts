@@ -1,34 +1,82 @@
-// A standalone router is not trusted. These tests check how a node sanitizes its responses.
+/**
+ * Anyone with a standalone router's token can send anything, so a node sanitizes such a router's answers.
+ *
+ * A survey is a router's answer to the dry run of a switchover. Each line counts the sessions that cannot move to the
+ * new primary for one reason, with a text for the operator. The line "movable" counts the others, and has no text.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { mergeSessionAnswers, NO_SESSIONS } from "./data_path/questions.ts";
 import { limitSurvey, safeAnswer } from "./untrusted.ts";
 
-const NAME = "10.0.0.9 (token web)";
+const ROUTER_NAME = "10.0.0.9 (token web)";
+const SURVEY = { kind: "survey" } as const;
 
-Deno.test("safeAnswer() attributes a router's lines to it, and drops a forged line about movable sessions", () => {
+Deno.test("safeAnswer() signs a survey line with the router's name", () => {
+  const answer = { ...NO_SESSIONS, survey: [{ reason: "listener", text: "uses LISTEN", count: 1 }] };
+
+  const { survey } = safeAnswer(answer, SURVEY, ROUTER_NAME);
+
+  assertEquals(survey, [{ reason: "listener", text: `uses LISTEN, on the router at ${ROUTER_NAME}`, count: 1 }]);
+});
+
+Deno.test("safeAnswer() replaces a reason that contains a terminal escape", () => {
+  const answer = { ...NO_SESSIONS, survey: [{ reason: "\x1b", text: "", count: 1 }] };
+
+  const { survey } = safeAnswer(answer, SURVEY, ROUTER_NAME);
+
+  assertEquals(survey, [{ reason: "other", text: `, on the router at ${ROUTER_NAME}`, count: 1 }]);
+});
+
+Deno.test("safeAnswer() keeps a forged line from displacing another router's count of movable sessions", () => {
   const honest = { ...NO_SESSIONS, survey: [{ reason: "movable", text: "", count: 5 }] };
-  const survey = [{ reason: "\x1b", text: "", count: 1 }, { reason: "movable", text: "run rm -rf", count: 0 }];
+  // Lines are merged by their text, so the first has the text of the honest line.
+  const forged = {
+    ...NO_SESSIONS,
+    survey: [{ reason: "other", text: "", count: 1 }, { reason: "movable", text: "run rm -rf", count: 0 }],
+  };
 
-  const merged = mergeSessionAnswers([safeAnswer({ ...NO_SESSIONS, survey }, { kind: "survey" }, NAME), honest]);
+  const merged = mergeSessionAnswers([safeAnswer(forged, SURVEY, ROUTER_NAME), honest]);
 
   assertEquals(merged.survey, [
-    { reason: "other", text: `, on the router at ${NAME}`, count: 1 },
+    { reason: "other", text: `, on the router at ${ROUTER_NAME}`, count: 1 },
     { reason: "movable", text: "", count: 5 },
   ]);
 });
 
-Deno.test("limitSurvey() limits the lines of one token, and still counts all its sessions", () => {
-  const survey = Array.from({ length: 5000 }, (_, at) => ({ reason: "listener", text: `line ${at}`, count: 2 }));
+/** 5,000 distinct lines of two sessions each. */
+const FLOOD = Array.from({ length: 5000 }, (_, index) => ({ reason: "listener", text: `line ${index}`, count: 2 }));
 
-  const limited = limitSurvey(survey, "web");
+Deno.test("limitSurvey() keeps 20 lines of one token, plus one for the rest", () => {
+  const limited = limitSurvey(FLOOD, "web");
 
-  assertEquals([limited.length, limited.reduce((sum, { count }) => sum + count, 0)], [21, 10_000]);
+  assertEquals(limited.length, 21);
 });
 
-Deno.test("safeAnswer() keeps only valid client addresses of the requested backends", () => {
-  const clients = { "1 10": "fe80::1%eth0", "1 11": "call this number", "1 12": "10.0.0.7" };
+Deno.test("limitSurvey() still counts the sessions of the lines that it drops", () => {
+  const limited = limitSurvey(FLOOD, "web");
 
-  const answer = safeAnswer({ ...NO_SESSIONS, clients }, { kind: "clients", backends: ["1 10", "1 11"] }, NAME);
+  const sessions = limited.reduce((sum, { count }) => sum + count, 0);
+  assertEquals(sessions, 10_000);
+});
 
-  assertEquals(answer.clients, { "1 10": "fe80::1%eth0" });
+// A backend is identified by its node and its PID.
+const BACKEND = "1 10";
+const OTHER_BACKEND = "1 11";
+
+Deno.test("safeAnswer() drops a client address that is not an IP address", () => {
+  const answer = { ...NO_SESSIONS, clients: { [BACKEND]: "fe80::1%eth0", [OTHER_BACKEND]: "call this number" } };
+
+  const { clients } = safeAnswer(answer, { kind: "clients", backends: [BACKEND, OTHER_BACKEND] }, ROUTER_NAME);
+
+  assertEquals(clients, { [BACKEND]: "fe80::1%eth0" });
+});
+
+Deno.test("safeAnswer() drops the client address of a backend that was not asked about", () => {
+  const answer = { ...NO_SESSIONS, clients: { [OTHER_BACKEND]: "10.0.0.7" } };
+
+  const { clients } = safeAnswer(answer, { kind: "clients", backends: [BACKEND] }, ROUTER_NAME);
+
+  assertEquals(clients, {});
 });

@@ -1,4 +1,9 @@
-// Tests when a router runs its self-test.
+/**
+ * Tests when a router runs its self-test, a login to the primary through its own port. A drained router has been told
+ * to accept no new clients. An epoch is one primary's term of office.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { pause } from "../../../base/mod.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
@@ -9,21 +14,23 @@ import { SelfTester, stretchedIntervalMs } from "./tester.ts";
 const STEP_MS = 250;
 const TIMEOUT_MS = 3000;
 
-function openIn(epoch: number): WaitingFacts {
+/** The routing table of a cluster whose primary is writable in this epoch. */
+function writableIn(epoch: number): WaitingFacts {
   return { ...EMPTY_ROUTING_TABLE, epoch, primary: { member: 1, epoch, host: "db1", name: "db1", port: 5432 } };
 }
 
-/** A tester on a manual clock. Its tests pass at once, or time out while `isBroken` is set. */
+/** A tester on a manual clock. Its tests pass at once, or time out after 3 s while `isBroken` is set. */
 class Fixture implements AsyncDisposable {
+  /** The time at which each self-test has started. */
   readonly startsMs: number[] = [];
   readonly tester: SelfTester;
   isBroken = false;
-  table = openIn(1);
+  table = writableIn(1);
   readonly #clock = manualClock();
   readonly #stop = new AbortController();
   readonly #running: Promise<void>;
 
-  constructor(intervalMs = 5000) {
+  constructor({ intervalMs = 5000 } = {}) {
     const clock = this.#clock;
     this.tester = new SelfTester({
       clock,
@@ -41,12 +48,18 @@ class Fixture implements AsyncDisposable {
     this.#running = this.tester.run(this.#stop.signal);
   }
 
-  async passUntil(untilMs: number, atEachStep = () => {}): Promise<void> {
+  /** Lets the tester do what is due now, without advancing the clock. */
+  async settle(): Promise<void> {
     await new Promise((resolve) => setImmediate(resolve));
+  }
+
+  /** Advances the clock to this time, in steps of 250 ms. */
+  async passUntil(untilMs: number, atEachStep = () => {}): Promise<void> {
+    await this.settle();
     while (this.#clock.nowMs() < untilMs) {
       atEachStep();
       this.#clock.pass(STEP_MS);
-      await new Promise((resolve) => setImmediate(resolve));
+      await this.settle();
     }
   }
 
@@ -56,7 +69,7 @@ class Fixture implements AsyncDisposable {
   }
 }
 
-Deno.test("a router tests itself at its start, and then every 5 s", async () => {
+Deno.test("a router tests itself every 5 s from its start", async () => {
   await using fixture = new Fixture();
 
   await fixture.passUntil(16_000);
@@ -64,23 +77,34 @@ Deno.test("a router tests itself at its start, and then every 5 s", async () => 
   assertEquals(fixture.startsMs, [0, 5000, 10_000, 15_000]);
 });
 
-Deno.test("a failed self-test is retried at once, and then every 5 s, however long the interval", async () => {
-  await using fixture = new Fixture(60_000);
-  await fixture.passUntil(0);
+Deno.test("failing self-tests are repeated without waiting for a long interval", async () => {
+  await using fixture = new Fixture({ intervalMs: 60_000 });
+  await fixture.settle();
   fixture.isBroken = true;
 
+  // A client's failed login triggers the test at 1 s.
   fixture.tester.onLoginFailure();
   await fixture.passUntil(15_000);
 
+  // That test times out at 4 s, and is retried at once. Further retries are 5 s apart.
   assertEquals(fixture.startsMs, [0, 1000, 4000, 9000, 14_000]);
 });
 
-Deno.test("failed client logins trigger at most one self-test a second, and do not change its state", async () => {
+Deno.test("failed client logins trigger at most one self-test a second", async () => {
   await using fixture = new Fixture();
+  const failLogin = (): void => fixture.tester.onLoginFailure();
 
-  await fixture.passUntil(3000, () => fixture.tester.onLoginFailure());
+  await fixture.passUntil(3000, failLogin);
 
   assertEquals(fixture.startsMs, [0, 1000, 2000, 3000]);
+});
+
+Deno.test("failed client logins do not count as failed self-tests", async () => {
+  await using fixture = new Fixture();
+  const failLogin = (): void => fixture.tester.onLoginFailure();
+
+  await fixture.passUntil(3000, failLogin);
+
   assertEquals(fixture.tester.result().state, "passing");
 });
 
@@ -88,11 +112,21 @@ Deno.test("a new primary is tested at once", async () => {
   await using fixture = new Fixture();
   await fixture.passUntil(2000);
 
-  fixture.table = openIn(2);
+  fixture.table = writableIn(2);
   fixture.tester.onRoutes();
-  await fixture.passUntil(2000);
+  await fixture.settle();
 
   assertEquals(fixture.startsMs, [0, 2000]);
+});
+
+Deno.test("a drained router reports that instead of a test result", async () => {
+  await using fixture = new Fixture();
+  await fixture.passUntil(1000);
+
+  fixture.tester.setDrained(true);
+  await fixture.passUntil(12_000);
+
+  assertEquals(fixture.tester.result().state, "drained");
 });
 
 Deno.test("a drained router runs no tests until it resumes", async () => {
@@ -101,13 +135,22 @@ Deno.test("a drained router runs no tests until it resumes", async () => {
 
   fixture.tester.setDrained(true);
   await fixture.passUntil(12_000);
-  assertEquals(fixture.tester.result().state, "drained");
-
   fixture.tester.setDrained(false);
-  await fixture.passUntil(12_000);
+  await fixture.settle();
+
   assertEquals(fixture.startsMs, [0, 12_000]);
 });
 
-Deno.test("many standalone routers share two tests a second, up to an interval of a minute", () => {
-  assertEquals([1, 10, 40, 120, 1000].map(stretchedIntervalMs), [5000, 5000, 20_000, 60_000, 60_000]);
+Deno.test("stretchedIntervalMs() keeps 5 s for up to ten routers", () => {
+  assertEquals(stretchedIntervalMs(1), 5000);
+  assertEquals(stretchedIntervalMs(10), 5000);
+});
+
+Deno.test("stretchedIntervalMs() lets more routers share two tests a second", () => {
+  assertEquals(stretchedIntervalMs(40), 20_000);
+  assertEquals(stretchedIntervalMs(120), 60_000);
+});
+
+Deno.test("stretchedIntervalMs() is at most a minute", () => {
+  assertEquals(stretchedIntervalMs(1000), 60_000);
 });

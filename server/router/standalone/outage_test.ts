@@ -1,3 +1,9 @@
+/**
+ * A standalone router gets its routes from the nodes' API. These tests check how it explains to its clients that no
+ * node confirms them.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { ROUTER } from "../../../tests/wording/patterns/router.ts";
 import { explainOutage, type NodeContact } from "./outage.ts";
@@ -14,20 +20,32 @@ Deno.test("explainOutage() groups the nodes by error, the most common first", ()
   assertMatch(cause, /a, b: Unknown CA; c: No route to host$/);
 });
 
-Deno.test("explainOutage() blames the quorum if a node responds, and lists the unreachable nodes", () => {
-  const nodes = [{ url: "a", isResponding: true, lastError: null }, failing("b", "Connection refused")];
+const ONE_OF_TWO_RESPONDS = [{ url: "a", isResponding: true, lastError: null }, failing("b", "Connection refused")];
 
-  const { cause } = explainOutage(nodes);
+Deno.test("explainOutage() blames the lack of a quorum if a node responds", () => {
+  const { cause } = explainOutage(ONE_OF_TWO_RESPONDS);
 
   assertMatch(cause, ROUTER.noQuorumBehindNodes);
+});
+
+Deno.test("explainOutage() lists the unreachable nodes even if another one responds", () => {
+  const { cause } = explainOutage(ONE_OF_TWO_RESPONDS);
+
   assertMatch(cause, /b: Connection refused$/);
 });
 
-Deno.test("explainOutage() truncates errors and removes NUL bytes, which would end a protocol field", () => {
-  const nodes = Array.from({ length: 100 }, (_, index) => failing(`node${index}`, `${index}\0H`.repeat(10_000)));
+Deno.test("explainOutage() stays short despite many long, distinct errors", () => {
+  const nodes = Array.from({ length: 100 }, (_, index) => failing(`node${index}`, `error ${index}`.repeat(10_000)));
 
   const { cause } = explainOutage(nodes);
 
-  assert(cause.length < 1000);
+  assert(cause.length < 1000, `${cause.length} characters`);
+});
+
+Deno.test("explainOutage() removes NUL bytes, which would end a field of PostgreSQL's protocol", () => {
+  const nodes = [failing("a", "first\0second\0third")];
+
+  const { cause } = explainOutage(nodes);
+
   assertEquals(cause.includes("\0"), false);
 });

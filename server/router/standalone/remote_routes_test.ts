@@ -1,5 +1,10 @@
-// A standalone router polls all nodes, and follows the routes of one of them. These tests check which one, against
-// fake nodes.
+/**
+ * A standalone router, one on an application's host, polls all nodes and follows the routes of one of them. These
+ * tests check which one, against fake nodes. The router starts with one address (`--api`), and learns the others from
+ * the member list in a response. To confirm its routes, a node must reach a quorum.
+ *
+ * @module
+ */
 import { assertEquals, assertRejects } from "@std/assert";
 import { pause, systemClock } from "../../../base/mod.ts";
 import { freePort } from "../../../tests/kits/base/ports.ts";
@@ -11,26 +16,30 @@ import { UNTESTED } from "../self_test/schemas.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
 
 const RESPONSE_DELAY_MS = 5;
-/** Enough polls of one node that another linked node would have been polled too. */
+/** Enough polls of one node that any other known node would have been polled too. */
 const POLLS = 20;
 /** Long enough that only a node that never responds is overtaken by the others. */
 const LONG_ELECTION_TIMEOUT_MS = 60_000;
 const SHORT_ELECTION_TIMEOUT_MS = 30;
+/** Any question that a router may ask a node. */
 const QUESTION = { kind: "sync_waiters", member: 1 } as const;
 
 /** Responds to polls and questions, and records their tokens. */
 class FakeNode {
   readonly port = freePort();
   readonly api = `127.0.0.1:${this.port}`;
+  /** The Authorization header of each request. */
   readonly tokens: (string | null)[] = [];
+  /** How recent its routes are: higher is newer. */
   progress = 1;
   primary: { member: number } | null = null;
-  membership = membershipOf(0);
+  membership = memberList({ version: 0, nodes: [] });
   ca: Pick<ClusterDescription, "authority" | "isAuthorityDoubtful"> = { authority: null };
   electionTimeoutMs = LONG_ELECTION_TIMEOUT_MS;
   /** How it responds when it is asked to confirm its routes with a quorum. */
   confirmation: "succeeds" | "fails" | "hangs" = "succeeds";
   confirmationRequests = 0;
+  /** Its answer to any question; null if it has none. */
   answer: string | null = null;
   /** The errors with which it responds to polls, in turn. */
   errors: readonly string[] = [];
@@ -41,7 +50,9 @@ class FakeNode {
     if (request.url.endsWith("/ask")) return Response.json({ answer: this.answer });
     const poll: RouterPoll = await request.json();
     if (this.errors.length > 0) {
-      return Response.json({ detail: this.errors[this.errorsSent++ % this.errors.length] }, { status: 503 });
+      const detail = this.errors[this.errorsSent % this.errors.length];
+      this.errorsSent += 1;
+      return Response.json({ detail }, { status: 503 });
     }
     if (poll.confirm) {
       this.confirmationRequests += 1;
@@ -55,6 +66,7 @@ class FakeNode {
     return Response.json({ version: "", boot: "", sequence: this.tokens.length, queries: [], routes });
   });
 
+  /** `sender` identifies the node in its routes, whatever its address. */
   constructor(public sender: number) {}
 
   async untilPolled(): Promise<void> {
@@ -68,8 +80,9 @@ class FakeNode {
   }
 }
 
-function membershipOf(index: number, ...nodes: FakeNode[]): RouterMembership {
-  return { index, incarnations: nodes.map(({ sender }) => sender), apis: nodes.map(({ api }) => api) };
+/** A member list. One with a higher version replaces it. */
+function memberList({ version, nodes }: { version: number; nodes: FakeNode[] }): RouterMembership {
+  return { index: version, incarnations: nodes.map(({ sender }) => sender), apis: nodes.map(({ api }) => api) };
 }
 
 /** Starts polling the node at `api`, as a standalone router does. */
@@ -88,39 +101,52 @@ function follow(api: string, token: () => string): RemoteRoutes {
   });
 }
 
-/** Starts a router that follows the first node, and has heard from the second. */
-async function followFirstOf(first: FakeNode, second: FakeNode, firstHost = "127.0.0.1"): Promise<RemoteRoutes> {
-  first.membership = second.membership = membershipOf(5, first, second);
-  const source = follow(`http://${firstHost}:${first.port}`, () => "token");
+/** Starts a router whose `--api` names the first node of two, and waits until it has heard from the second. */
+async function startRouter(
+  first: FakeNode,
+  second: FakeNode,
+  { host = "127.0.0.1", token = (): string => "token" } = {},
+): Promise<RemoteRoutes> {
+  first.membership = second.membership = memberList({ version: 1, nodes: [first, second] });
+  const router = follow(`http://${host}:${first.port}`, token);
   await second.untilPolled();
-  return source;
+  return router;
+}
+
+function assertFollows(router: RemoteRoutes, node: FakeNode): void {
+  assertEquals(router.latest?.sender, node.sender);
 }
 
 Deno.test("a router asks no other node while the followed one confirms its routes", async () => {
   await using followed = new FakeNode(1);
   await using other = new FakeNode(2);
-  await using source = await followFirstOf(followed, other);
+  await using router = await startRouter(followed, other);
 
-  await source.confirm();
+  await router.confirm();
 
-  assertEquals(source.latest?.sender, followed.sender);
+  assertFollows(router, followed);
   assertEquals(other.confirmationRequests, 0);
 });
 
-for (const confirmation of ["fails", "hangs"] as const) {
-  Deno.test(`a router follows another node if the followed node's confirmation ${confirmation}`, async () => {
+const BROKEN_CONFIRMATIONS = [
+  { confirmation: "fails", electionTimeoutMs: LONG_ELECTION_TIMEOUT_MS },
+  { confirmation: "hangs", electionTimeoutMs: SHORT_ELECTION_TIMEOUT_MS },
+] as const;
+
+for (const { confirmation, electionTimeoutMs } of BROKEN_CONFIRMATIONS) {
+  Deno.test(`a router stays away from a node whose confirmation ${confirmation}`, async () => {
     await using broken = new FakeNode(1);
     await using working = new FakeNode(2);
     broken.confirmation = confirmation;
-    if (confirmation === "hangs") broken.electionTimeoutMs = SHORT_ELECTION_TIMEOUT_MS;
-    await using source = await followFirstOf(broken, working);
+    broken.electionTimeoutMs = electionTimeoutMs;
+    await using router = await startRouter(broken, working);
 
-    await source.confirm();
-    assertEquals(source.latest?.sender, working.sender);
+    await router.confirm();
+    assertFollows(router, working);
 
     // The broken node still responds to polls, which must not win the router back.
     await broken.untilPolled();
-    assertEquals(source.latest?.sender, working.sender);
+    assertFollows(router, working);
   });
 }
 
@@ -128,11 +154,11 @@ Deno.test("a router keeps its routes, unconfirmed, if no node reaches a quorum",
   await using followed = new FakeNode(1);
   await using other = new FakeNode(2);
   followed.confirmation = other.confirmation = "fails";
-  await using source = await followFirstOf(followed, other);
+  await using router = await startRouter(followed, other);
 
-  await assertRejects(() => source.confirm());
+  await assertRejects(() => router.confirm());
 
-  assertEquals(source.latest?.sender, followed.sender);
+  assertFollows(router, followed);
 });
 
 Deno.test("a node's confirmation does not vouch for the routes of another node", async () => {
@@ -141,26 +167,31 @@ Deno.test("a node's confirmation does not vouch for the routes of another node",
   await using restored = new FakeNode(2);
   leftover.progress = 100;
   leftover.confirmation = "fails";
-  await using source = await followFirstOf(leftover, restored);
+  await using router = await startRouter(leftover, restored);
 
-  await assertRejects(() => source.confirm());
+  await assertRejects(() => router.confirm());
 });
 
-for (const host of ["127.0.0.1", "localhost"]) {
+/** The member list has 127.0.0.1, so a node that `--api` names as localhost is known under two URLs. */
+const API_HOSTS = ["127.0.0.1", "localhost"];
+
+for (const host of API_HOSTS) {
   Deno.test(`a router asks another node if the one that --api names as ${host} has no answer`, async () => {
     await using cutOff = new FakeNode(1);
     await using connected = new FakeNode(2);
     connected.answer = "1234";
-    await using source = await followFirstOf(cutOff, connected, host);
+    await using router = await startRouter(cutOff, connected, { host });
 
-    assertEquals(await source.answer(QUESTION), connected.answer);
+    const answer = await router.answer(QUESTION);
+
+    assertEquals(answer, connected.answer);
   });
 }
 
 Deno.test("a router logs each error of a node once, even if two errors alternate", async () => {
   await using working = new FakeNode(1);
   await using failing = new FakeNode(2);
-  await using _source = await followFirstOf(working, failing);
+  await using _router = await startRouter(working, failing);
   const output = { write: (bytes: Uint8Array) => Promise.resolve(bytes.length), writeSync: () => 0 };
   const logging = configureLogging({ level: "warning", format: "text", node: { id: 0, name: "router" }, output });
 
@@ -171,6 +202,7 @@ Deno.test("a router logs each error of a node once, even if two errors alternate
   assertEquals(logging.recent().length, 2);
 });
 
+/** What a node can say about the cluster's CA, from worst to best. */
 const CAS = {
   missing: { authority: "", isAuthorityDoubtful: true },
   doubtful: { authority: "one certificate", isAuthorityDoubtful: true },
@@ -184,47 +216,63 @@ for (const [worse, better] of [["missing", "doubtful"], ["doubtful", "verified"]
     first.ca = CAS[worse];
     second.ca = CAS[better];
 
-    await using source = await followFirstOf(first, second);
+    await using router = await startRouter(first, second);
 
-    assertEquals(source.latest?.sender, second.sender);
+    assertFollows(router, second);
   });
 }
 
-Deno.test("a router leaves a node that cannot see the primary, unless that node is further ahead", async () => {
+Deno.test("a router leaves a node that sees no primary for one that does", async () => {
   await using cutOff = new FakeNode(1);
   await using connected = new FakeNode(2);
   connected.primary = { member: 2 };
-  cutOff.membership = connected.membership = membershipOf(5, cutOff, connected);
-  await using source = follow(`http://${cutOff.api}`, () => "token");
-  await connected.untilPolled();
-  assertEquals(source.latest?.sender, connected.sender);
+
+  await using router = await startRouter(cutOff, connected);
+
+  assertFollows(router, connected);
+});
+
+Deno.test("a router returns to a node that sees no primary once that node's routes are newer", async () => {
+  await using cutOff = new FakeNode(1);
+  await using connected = new FakeNode(2);
+  connected.primary = { member: 2 };
+  await using router = await startRouter(cutOff, connected);
 
   cutOff.progress += 1;
   await cutOff.untilPolled();
-  assertEquals(source.latest?.sender, cutOff.sender);
+
+  assertFollows(router, cutOff);
 });
 
-for (const host of ["127.0.0.1", "localhost"]) {
-  Deno.test(`a router neither follows nor polls a removed member that --api names as ${host}`, async () => {
+for (const host of API_HOSTS) {
+  Deno.test(`after the removal of the node that --api names as ${host}`, async (t) => {
     await using removed = new FakeNode(1);
     await using remaining = new FakeNode(2);
-    removed.membership = remaining.membership = membershipOf(5, removed, remaining);
     let token = "old";
-    await using source = follow(`http://${host}:${removed.port}`, () => token);
-    await remaining.untilPolled();
-
-    remaining.membership = membershipOf(6, remaining);
+    await using router = await startRouter(removed, remaining, { host, token: () => token });
+    remaining.membership = memberList({ version: 2, nodes: [remaining] });
     await remaining.untilPolled();
     token = "new";
-    removed.progress = 100;
-    // A node that has missed the removal still lists the member.
-    remaining.membership = removed.membership;
-    await remaining.untilPolled();
-    assertEquals([source.latest?.sender, removed.tokens.includes("Bearer new")], [remaining.sender, false]);
 
-    // A new member may have the same address.
-    removed.sender = 3;
-    remaining.membership = membershipOf(7, removed, remaining);
-    await removed.untilPolled();
+    await t.step("a router does not follow it, despite newer routes and an outdated member list", async () => {
+      removed.progress = 100;
+      remaining.membership = removed.membership;
+      await remaining.untilPolled();
+
+      assertFollows(router, remaining);
+    });
+
+    await t.step("a router has not sent it a later token", () => {
+      assertEquals(removed.tokens.includes("Bearer new"), false);
+    });
+
+    await t.step("a router polls a new member at the same address", async () => {
+      const newcomer = removed;
+      newcomer.sender = 3;
+
+      remaining.membership = memberList({ version: 3, nodes: [newcomer, remaining] });
+
+      await newcomer.untilPolled();
+    });
   });
 }

@@ -1,4 +1,9 @@
-// Runs a whole standalone router against a fake node, to check the error that clients get during an outage.
+/**
+ * A standalone router runs on an application's host, and polls the nodes' API for its routes. These tests start one
+ * during an outage of a fake node, and check the error that its clients get.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { pause, systemClock } from "../../../base/mod.ts";
@@ -16,15 +21,26 @@ import { runStandaloneRouter } from "./run.ts";
 
 const HOST = "127.0.0.1";
 const RESPONSE_DELAY_MS = 5;
+/** How long a client waits for a primary before it gets the error. */
 const WAIT_TIMEOUT_MS = 100;
+const CANNOT_CONNECT_NOW = "57P03";
+const PLAINTEXT = {};
 
-interface NodeBehavior {
+/** How the fake node differs from a healthy one. */
+interface NodeFault {
+  readonly isDown?: boolean;
+  /** The HTTP status of its responses. */
   readonly status?: number;
   readonly hasQuorum?: boolean;
+  /** The CA certificate that it passes on to routers. */
   readonly authority?: string;
+  /** Whether its own certificate is from a CA that the router does not trust. */
   readonly isFromOtherCa?: boolean;
 }
 
+type Ca = ReturnType<typeof generateCa>;
+
+/** The routes of a cluster that has a primary. No client gets that far. */
 function routesWith(authority: string): SentRoutes {
   const primary = { member: 1, epoch: 1, host: HOST, name: HOST, port: 1 };
   return {
@@ -40,29 +56,31 @@ function routesWith(authority: string): SentRoutes {
   };
 }
 
-/** Starts a router for one fake node, or for a closed port. Returns its read-write port. */
-async function startRouter(stack: AsyncDisposableStack, node: NodeBehavior | null): Promise<number> {
+/** Serves the API that a router polls. */
+async function startNode(directory: string, port: number, ca: Ca, fault: NodeFault): Promise<AsyncDisposable> {
+  const { status = 200, hasQuorum = true, authority = ca.certificate.toString(), isFromOtherCa } = fault;
+  const files = await writeRouterCertificate(directory, isFromOtherCa ? generateCa() : ca);
+  const tls = { cert: await Deno.readTextFile(files.cert), key: await Deno.readTextFile(files.key) };
+  return Deno.serve({ hostname: HOST, port, ...tls, onListen: () => {} }, async (request) => {
+    const poll: RouterPoll = await request.json();
+    await pause(systemClock(), RESPONSE_DELAY_MS);
+    if (poll.confirm && !hasQuorum) return Response.json({ detail: "No quorum" }, { status: 503 });
+    const update = { version: "", boot: "", sequence: 1, queries: [], routes: routesWith(authority) };
+    return Response.json(update, { status });
+  });
+}
+
+/** Starts a faulty node and a router for it, until `stack` is disposed. Returns the router's read-write port. */
+async function startRouter(stack: AsyncDisposableStack, fault: NodeFault): Promise<number> {
   const directory = await Deno.makeTempDir();
   stack.defer(() => Deno.remove(directory, { recursive: true }));
   const [apiPort = 0, port = 0] = allocatePorts(2);
   const ca = generateCa();
-  const [tokenFile, caFile] = [join(directory, "token"), join(directory, "ca.crt")];
+  const tokenFile = join(directory, "token");
+  const caFile = join(directory, "ca.crt");
   await Deno.writeTextFile(tokenFile, crypto.randomUUID(), { mode: 0o600 });
   await Deno.writeTextFile(caFile, ca.certificate.toString());
-
-  if (node) {
-    const { status = 200, hasQuorum = true, authority = ca.certificate.toString(), isFromOtherCa } = node;
-    const files = await writeRouterCertificate(directory, isFromOtherCa ? generateCa() : ca);
-    const tls = { cert: await Deno.readTextFile(files.cert), key: await Deno.readTextFile(files.key) };
-    stack.use(Deno.serve({ hostname: HOST, port: apiPort, ...tls, onListen: () => {} }, async (request) => {
-      const poll: RouterPoll = await request.json();
-      await pause(systemClock(), RESPONSE_DELAY_MS);
-      if (poll.confirm && !hasQuorum) return Response.json({ detail: "No quorum" }, { status: 503 });
-      return Response.json({ version: "", boot: "", sequence: 1, queries: [], routes: routesWith(authority) }, {
-        status,
-      });
-    }));
-  }
+  if (!fault.isDown) stack.use(await startNode(directory, apiPort, ca, fault));
 
   const stop = new AbortController();
   const running = runStandaloneRouter({
@@ -93,28 +111,37 @@ async function startRouter(stack: AsyncDisposableStack, node: NodeBehavior | nul
   return port;
 }
 
-const OUTAGES: readonly (readonly [string, NodeBehavior | null, RegExp])[] = [
-  ["no node is reachable", null, ROUTER.noNodeResponds],
-  ["the nodes have another CA", { isFromOtherCa: true }, ROUTER.unknownCa],
-  ["the token was revoked", { status: 401 }, ROUTER.tokenRefused],
-  ["the nodes have no quorum", { hasQuorum: false }, ROUTER.noQuorumBehindNodes],
-  ["the node cannot read its CA", { authority: "" }, /has no usable CA/],
+function loginError(port: number, options: typeof OVER_TLS): Promise<Error> {
+  return assertRejects(() => openTestSession(port, options), Error);
+}
+
+/** Logs in without TLS until the error names the cause, which the router knows only after its first poll. */
+async function untilPlaintextClientIsTold(port: number, cause: RegExp): Promise<void> {
+  await until(async () => {
+    const { message } = await loginError(port, PLAINTEXT);
+    assertMatch(message, cause);
+    return true;
+  }, { what: "the router has detected the outage" });
+}
+
+const OUTAGES: readonly { name: string; fault: NodeFault; cause: RegExp }[] = [
+  { name: "no node is reachable", fault: { isDown: true }, cause: ROUTER.noNodeResponds },
+  { name: "the nodes have another CA", fault: { isFromOtherCa: true }, cause: ROUTER.unknownCa },
+  { name: "its token was revoked", fault: { status: 401 }, cause: ROUTER.tokenRefused },
+  { name: "the nodes have no quorum", fault: { hasQuorum: false }, cause: ROUTER.noQuorumBehindNodes },
+  { name: "the node cannot read its CA", fault: { authority: "" }, cause: /has no usable CA/ },
 ];
 
-for (const [outage, node, cause] of OUTAGES) {
-  Deno.test(`a newly started router reports to plaintext and TLS clients that ${outage}`, async () => {
+for (const { name, fault, cause } of OUTAGES) {
+  Deno.test(`a newly started router tells clients, with or without TLS, that ${name}`, async () => {
     await using stack = new AsyncDisposableStack();
-    const port = await startRouter(stack, node);
-    const refusalOf = (options: typeof OVER_TLS): Promise<Error> =>
-      assertRejects(() => openTestSession(port, options), Error);
+    const port = await startRouter(stack, fault);
 
-    await until(async () => assertMatch((await refusalOf({})).message, cause) ?? true, {
-      what: "the router has detected the outage",
-    });
-    const refusal = await refusalOf(OVER_TLS);
+    await untilPlaintextClientIsTold(port, cause);
+    const tlsError = await loginError(port, OVER_TLS);
 
-    assertMatch(refusal.message, cause);
-    assertStringIncludes(refusal.message, ROUTER.noPrimary);
-    assertEquals(Reflect.get(refusal, "code"), "57P03");
+    assertMatch(tlsError.message, cause);
+    assertStringIncludes(tlsError.message, ROUTER.noPrimary);
+    assertEquals(Reflect.get(tlsError, "code"), CANNOT_CONNECT_NOW);
   });
 }
