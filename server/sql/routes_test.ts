@@ -1,3 +1,9 @@
+/**
+ * Tests the API call that installs pgraft's SQL functions. `withNode()` starts a witness: a node that votes, but has
+ * no PostgreSQL. `assertWording()` compares a message with its snapshot.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
@@ -5,9 +11,8 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 const assertWording = wordingOf(import.meta.url);
 
 Deno.test("POST /v1/functions returns 409 on a witness, which has no PostgreSQL", (t) =>
-  // The kit's node is a witness.
-  withNode(async ({ ask: request }) => {
-    const response = await request("POST", "/v1/functions", {});
+  withNode(async ({ ask }) => {
+    const response = await ask("POST", "/v1/functions", {});
 
     assertEquals(response.status, 409);
     await assertWording(t, String(response.body.detail));

@@ -1,41 +1,51 @@
+/**
+ * pgraft's SQL functions call the node through a socket that speaks PostgreSQL's protocol. It understands only two
+ * statements: a call, and the SET with which a client announces its encoding.
+ *
+ * @module
+ */
 import { assertEquals, assertThrows } from "@std/assert";
 import { Problem } from "../platform/http/problem.ts";
 import { parseStatement } from "./statement.ts";
 
-/** The statement that an SQL function sends to the bridge: CALL, and the call's JSON in hex. */
-function call(operation: string, values: unknown): string {
-  const json = JSON.stringify({ operation, arguments: values });
-  return `CALL ${new TextEncoder().encode(json).toHex()}`;
+const MAX_ARGUMENTS = 8;
+
+function hexOf(text: string): string {
+  return new TextEncoder().encode(text).toHex();
 }
 
-const VALID: readonly (readonly [string, unknown])[] = [
-  ["SET client_encoding TO 'LATIN1'", { kind: "set_encoding", encoding: "LATIN1" }],
-  [call("x", ["ü", null, 1, false]), { kind: "call", operation: "x", arguments: ["ü", null, 1, false] }],
-];
-
-for (const [text, expected] of VALID) {
-  Deno.test(`parseStatement() parses ${JSON.stringify(text)}`, () => {
-    assertEquals<unknown>(parseStatement(text), expected);
-  });
+/** The statement that calls pgraft_test: CALL, and the call's JSON in hex. */
+function callWith(values: unknown): string {
+  return `CALL ${hexOf(JSON.stringify({ operation: "pgraft_test", arguments: values }))}`;
 }
 
-const INVALID = [
-  "",
-  "SELECT pgraft_version()",
-  "SET client_encoding TO 'x'; SELECT 1",
-  // Not the hex of a JSON call.
-  "CALL 0",
-  "CALL 00ff",
-  "call 7b7d",
-  // A nested array, a fraction, too many arguments, and arguments that are not an array.
-  call("x", ["1", [2]]),
-  call("x", [1.5]),
-  call("x", new Array(9).fill(0)),
-  call("x", "y"),
-];
+Deno.test("parseStatement() parses SET client_encoding", () => {
+  const statement = parseStatement("SET client_encoding TO 'LATIN1'");
 
-for (const text of INVALID) {
-  Deno.test(`parseStatement() rejects ${JSON.stringify(text).slice(0, 60)}`, () => {
+  assertEquals<unknown>(statement, { kind: "set_encoding", encoding: "LATIN1" });
+});
+
+Deno.test("parseStatement() parses a call with each type of argument", () => {
+  const statement = parseStatement(callWith(["ü", null, 1, false]));
+
+  assertEquals(statement, { kind: "call", operation: "pgraft_test", arguments: ["ü", null, 1, false] });
+});
+
+const INVALID_STATEMENTS = {
+  "an empty statement": "",
+  "ordinary SQL": "SELECT pgraft_version()",
+  "a second statement after SET": "SET client_encoding TO 'x'; SELECT 1",
+  "a call with an odd number of hex digits": "CALL 0",
+  "a call that is not JSON": "CALL 00ff",
+  "a lowercase call of an empty object": `call ${hexOf("{}")}`,
+  "an array as an argument": callWith(["1", [2]]),
+  "a fraction as an argument": callWith([1.5]),
+  "too many arguments": callWith(new Array(MAX_ARGUMENTS + 1).fill(0)),
+  "arguments that are not an array": callWith("y"),
+};
+
+for (const [name, text] of Object.entries(INVALID_STATEMENTS)) {
+  Deno.test(`parseStatement() rejects ${name}`, () => {
     assertThrows(() => parseStatement(text), Problem);
   });
 }

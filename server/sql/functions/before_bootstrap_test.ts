@@ -1,19 +1,23 @@
 /**
- * Calls every SQL function and view on a node that is not bootstrapped yet. Each must either fail with the SQLSTATE
- * RF002 or return a result that claims no leadership.
+ * Calls every SQL function and view on a node that is not bootstrapped yet, that is, has not formed or joined a
+ * cluster. Those listed here work, and must not claim that there is a leader. All others must fail.
  *
  * @module
  */
-import { assertEquals } from "@std/assert";
-import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlType } from "../../../pg/sql/mod.ts";
+import { assertEquals, assertNotMatch, assertRejects } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField } from "../../../pg/sql/mod.ts";
 import { contextBeforeBootstrap } from "../../../tests/kits/server/sql/bridge_kit.ts";
 import { NO_CALL_DEADLINE } from "../../platform/http/call_deadline.ts";
 import { BRIDGE_OPERATIONS } from "./execute.ts";
 import type { BridgeArgument } from "./call.ts";
 import { toSqlError } from "./errors.ts";
 
-/** The functions and views that work before bootstrap. Null means that the exact result is not compared. */
-const EXPECTED_RESULTS: Readonly<Record<string, unknown>> = {
+const NOT_BOOTSTRAPPED = "RF002";
+const OBJECT_NOT_IN_PREREQUISITE_STATE = "55000";
+
+/** The functions and views with a fixed result before the bootstrap. The test's node has version 1.2.3. */
+const FIXED_RESULTS: Readonly<Record<string, unknown>> = {
   pgraft_version: "pgraft 1.2.3",
   pgraft_get_version: "pgraft-1.2.3",
   pgraft_stop: true,
@@ -29,66 +33,96 @@ const EXPECTED_RESULTS: Readonly<Record<string, unknown>> = {
   pgraft_set_debug: true,
   pgraft_test: true,
   pgraft_test_v1: 1,
-  pgraft_get_stats: null,
-  pgraft_get_cluster_health: null,
-  pgraft_get_performance_metrics: null,
-  pgraft_get_system_stats: null,
-  pgraft_get_node_info: null,
-  pgraft_get_metrics: null,
   pgraft_get_logs: [],
-  pgraft_status: null,
-  pgraft_get_cluster_status: null,
-  pgraft_get_cluster_status_v1: null,
   settings: [],
-  cluster_formation: null,
-  election_activity: null,
-  health_status: null,
-  endpoint_health: null,
-  auth_status: null,
   alarm_list: [],
   applied_entries: [],
   log_index_mapping: [],
   watch_status: [],
-  pgraft_cluster_state: null,
-  pgraft_cluster_overview: null,
   pgraft_worker_status: [{ worker_state: "INITIALIZING", is_running: false }],
 };
 
+/** The functions and views that return a report, which is only searched for a leader. */
+const REPORTS: ReadonlySet<string> = new Set([
+  "pgraft_get_stats",
+  "pgraft_get_cluster_health",
+  "pgraft_get_performance_metrics",
+  "pgraft_get_system_stats",
+  "pgraft_get_node_info",
+  "pgraft_get_metrics",
+  "pgraft_status",
+  "pgraft_get_cluster_status",
+  "pgraft_get_cluster_status_v1",
+  "cluster_formation",
+  "election_activity",
+  "health_status",
+  "endpoint_health",
+  "auth_status",
+  "pgraft_cluster_state",
+  "pgraft_cluster_overview",
+]);
+
+/** Matches JSON that calls this node the leader, or gives a leader's ID. 0 stands for none. */
 const LEADERSHIP_CLAIM = /"(is_leader|isLeader)":true|"leader"|"leader_id":[1-9]/;
 
-function sampleArgument(type: SqlType): BridgeArgument {
+/** A function or a view, and the operation of the node that implements it. */
+interface SqlObject {
+  readonly title: string;
+  readonly name: string;
+  readonly operation: string;
+  readonly args: readonly SqlField[];
+}
+
+const SQL_OBJECTS: readonly SqlObject[] = [
+  ...SQL_FUNCTIONS.flatMap(({ name, implementation, arguments: args }) => {
+    // The others are plain SQL, and never reach the node.
+    if (implementation.kind !== "call") return [];
+    const title = `${name}(${args.map(({ type }) => type).join(", ")})`;
+    return [{ title, name, operation: implementation.operation, args }];
+  }),
+  ...SQL_VIEWS.map(({ name, operation }) => ({ title: `the view ${name}`, name, operation, args: [] })),
+];
+
+/** A value that passes validation. Some texts must be addresses. */
+function sampleArgument({ type }: SqlField): BridgeArgument {
   if (type === "text") return "127.0.0.1:1";
   return type === "boolean" ? false : 9;
 }
 
-async function assertClaimsNoLeadership(name: string, operation: string, args: readonly SqlField[]): Promise<void> {
-  const perform = BRIDGE_OPERATIONS.get(operation);
-  const values = args.map(({ type }) => sampleArgument(type));
+async function callBeforeBootstrap({ operation, args }: SqlObject): Promise<unknown> {
+  const perform = present(BRIDGE_OPERATIONS.get(operation), "the operation");
+  return await perform(await contextBeforeBootstrap(), args.map(sampleArgument), NO_CALL_DEADLINE);
+}
 
-  if (!(name in EXPECTED_RESULTS)) {
-    const result = await Promise.resolve().then(async () =>
-      perform?.(await contextBeforeBootstrap(), values, NO_CALL_DEADLINE)
-    ).catch((error) => toSqlError(error, false).sqlState);
-    // With arguments, pgraft_init() first checks them against this node, and fails with 55000.
-    const expected = name === "pgraft_init" && args.length > 0 ? "55000" : "RF002";
-    return assertEquals(result, expected);
+/** Expects the call to fail, and returns its SQLSTATE. */
+async function sqlStateOf(object: SqlObject): Promise<string> {
+  const error = await assertRejects(() => callBeforeBootstrap(object));
+  return toSqlError(error, false).sqlState;
+}
+
+for (const object of SQL_OBJECTS) {
+  const { title, name, args } = object;
+
+  if (name in FIXED_RESULTS) {
+    Deno.test(`${title} returns its fixed result before the bootstrap`, async () => {
+      const result = await callBeforeBootstrap(object);
+
+      assertEquals(result, FIXED_RESULTS[name]);
+    });
+  } else if (REPORTS.has(name)) {
+    Deno.test(`${title} reports no leader before the bootstrap`, async () => {
+      const report = await callBeforeBootstrap(object);
+
+      const json = typeof report === "string" ? report : JSON.stringify(report);
+      assertNotMatch(json, LEADERSHIP_CLAIM);
+    });
+  } else if (name === "pgraft_init" && args.length > 0) {
+    Deno.test(`${title} rejects arguments that do not describe this node`, async () => {
+      assertEquals(await sqlStateOf(object), OBJECT_NOT_IN_PREREQUISITE_STATE);
+    });
+  } else {
+    Deno.test(`${title} fails before the bootstrap`, async () => {
+      assertEquals(await sqlStateOf(object), NOT_BOOTSTRAPPED);
+    });
   }
-
-  const result = await perform?.(await contextBeforeBootstrap(), values, NO_CALL_DEADLINE);
-  if (EXPECTED_RESULTS[name] !== null) assertEquals(result, EXPECTED_RESULTS[name]);
-  const text = typeof result === "string" ? result : JSON.stringify(result);
-  assertEquals(LEADERSHIP_CLAIM.exec(text), null);
-}
-
-for (const { name, implementation, arguments: args } of SQL_FUNCTIONS) {
-  if (implementation.kind !== "call") continue;
-  const { operation } = implementation;
-  const signature = args.map(({ type }) => type).join(", ");
-  Deno.test(`${name}(${signature}) of a node that is not bootstrapped claims no leadership`, () =>
-    assertClaimsNoLeadership(name, operation, args));
-}
-
-for (const { name, operation } of SQL_VIEWS) {
-  Deno.test(`the view ${name} of a node that is not bootstrapped claims no leadership`, () =>
-    assertClaimsNoLeadership(name, operation, []));
 }

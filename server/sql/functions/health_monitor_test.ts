@@ -1,39 +1,60 @@
 import { assertEquals } from "@std/assert";
-import { systemClock } from "../../../base/mod.ts";
+import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import type { Health } from "../../health/service/health.ts";
 import { HealthMonitor } from "./health_monitor.ts";
 
+const INTERVAL_MS = 1000;
+
+/** Runs a monitor on a manual clock, for a node whose every health check fails. */
+class MonitoredNode implements AsyncDisposable {
+  /** The number of checks that the monitor has begun. */
+  checks = 0;
+  readonly clock = manualClock();
+  readonly #stop = new AbortController();
+  readonly signal = this.#stop.signal;
+  readonly #running: Promise<void>;
+
+  constructor(public stage: "joining" | "running") {
+    const checked = (): Promise<never> => {
+      this.checks += 1;
+      return Promise.reject(new Error("No answer"));
+    };
+    // The monitor uses nothing else of the health service.
+    const health = { node: this, checked } as unknown as Health;
+    this.#running = new HealthMonitor(health, () => {}).run(() => INTERVAL_MS);
+  }
+
+  /** Advances the clock by one interval, and lets the monitor react. */
+  async passInterval(): Promise<void> {
+    this.clock.pass(INTERVAL_MS);
+    await new Promise((resolve) => setImmediate(resolve));
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#stop.abort();
+    await this.#running;
+  }
+}
+
 Deno.test("HealthMonitor keeps checking after a check has failed", async () => {
-  const stop = new AbortController();
-  let checks = 0;
-  const checked = (): Promise<never> => {
-    if (++checks === 2) stop.abort();
-    return Promise.reject(new Error("No answer"));
-  };
-  const health = { node: { stage: "running", clock: systemClock(), signal: stop.signal }, checked };
+  await using node = new MonitoredNode("running");
 
-  // The callback returns the interval in milliseconds.
-  await new HealthMonitor(health as unknown as Health, () => {}).run(() => 1);
+  await node.passInterval();
+  await node.passInterval();
 
-  assertEquals(checks, 2);
+  assertEquals(node.checks, 2);
 });
 
-Deno.test("HealthMonitor waits a whole interval after the node has joined before its first check", async () => {
-  const stop = new AbortController();
-  const clock = systemClock();
-  let [ticks, checkedAt] = [0, 0];
-  const node = { stage: "joining", clock, signal: stop.signal };
-  const checked = (): Promise<never> => {
-    checkedAt = ticks;
-    stop.abort();
-    return Promise.reject(new Error("No answer"));
-  };
+// A node that has only just joined has heard from no other, and would report an outage.
+Deno.test("HealthMonitor first checks a node that has run for a whole interval", async () => {
+  await using node = new MonitoredNode("joining");
+  await node.passInterval();
 
-  await new HealthMonitor({ node, checked } as unknown as Health, () => {}).run(() => {
-    // The node joins during the second interval, so the first check must follow the third.
-    if (++ticks === 2) queueMicrotask(() => node.stage = "running");
-    return 1;
-  });
+  // The second interval has already begun.
+  node.stage = "running";
+  await node.passInterval();
+  assertEquals(node.checks, 0);
 
-  assertEquals(checkedAt, 3);
+  await node.passInterval();
+  assertEquals(node.checks, 1);
 });

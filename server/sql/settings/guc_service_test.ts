@@ -1,14 +1,13 @@
 /**
  * Tests the service that syncs the pgraft.* parameters in PostgreSQL's configuration files with the cluster's settings.
- * PostgreSQL and Raft are fakes. A test's first `reload()` lets the service read the files as they were at the start.
+ * When a reload shows a changed line, the service proposes it to the cluster under the setting's own name: for example,
+ * pgraft.batch_size is raft.batch_size there. PostgreSQL and Raft are fakes.
  *
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
-import { present } from "../../../base/errors.ts";
-import type { Scope } from "../../../base/mod.ts";
-import type { SyncMode } from "../../../pg/cluster/mod.ts";
-import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
+import { present } from "../../../base/mod.ts";
+import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { Ha } from "../../ha/ha.ts";
@@ -20,258 +19,320 @@ import { GucService } from "./guc_service.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+/** Values by the cluster's names for them. Null unsets one. */
 type SettingTexts = Record<string, string | null>;
 
-interface Fixture {
-  readonly settings: GucService;
-  readonly clock: ManualClock;
-  /** The pgraft.* lines of PostgreSQL's files, without that prefix. */
-  readonly files: Map<string, string>;
-  /** The changes that the service has proposed to the cluster. */
-  readonly proposed: SettingTexts[];
-  readonly scope: Scope;
-  /** The fake cluster. `copiedAt` changes when a clone or rewind replaces the files. */
-  readonly group: { mode: SyncMode; isPrimary: boolean; copiedAt: string | null };
-  /** Commits a change for all nodes. */
-  commit(change: SettingTexts): void;
-  /** The values that the service has written for PostgreSQL to show. */
-  readonly written: Map<string, string>[];
-  /** Simulates pg_reload_conf(), and lets the service process it. */
-  reload(): Promise<void>;
+/** The row that SQL shows for a parameter. */
+interface SettingRow {
+  readonly setting: string;
+  readonly state: string;
+  readonly reason: string | null;
 }
 
-async function createFixture(): Promise<Fixture> {
-  const clock = manualClock();
-  const files = new Map<string, string>();
-  const proposed: SettingTexts[] = [];
-  const written: Map<string, string>[] = [];
-  const group: Fixture["group"] = { mode: "quorum", isPrimary: false, copiedAt: null };
-  const commit: Fixture["commit"] = (change) => {
-    const all = Object.entries({ ...node.settings.shared, ...change });
-    const shared = Object.fromEntries(all.flatMap(([name, text]) => text === null ? [] : [[name, text]]));
-    node.settings.readShared = () => shared;
-    settings.onClusterChange();
+interface Fakes {
+  /** The pgraft.* lines of PostgreSQL's files, without that prefix. */
+  readonly files: Map<string, string>;
+  /** The changes that the cluster has accepted from the service. */
+  readonly proposed: SettingTexts[];
+  /** The values that the service has last written for PostgreSQL to show. */
+  written: Map<string, string>;
+  /** Changes when a clone or rewind replaces the files. */
+  copiedAt: string | null;
+  isPrimary: boolean;
+  /** The cluster rejects every proposal that contains this setting. */
+  rejectedSetting: string | null;
+}
+
+interface Fixture extends Fakes, AsyncDisposable {
+  readonly service: GucService;
+  /** Commits a change as another node would, and lets the service process it. */
+  commitElsewhere(change: SettingTexts): Promise<void>;
+  /** Simulates pg_reload_conf(), and lets the service process it. */
+  reload(): Promise<void>;
+  /** The row for `pgraft.<name>`. */
+  row(name: string): SettingRow;
+}
+
+/** The parts of the local PostgreSQL that the service uses. */
+function fakePostgres(fakes: Fakes): LocalPostgres {
+  const query = (sql: string): Promise<unknown[]> => {
+    if (sql === COPIED_AT_QUERY) return Promise.resolve([{ modification: fakes.copiedAt }]);
+    return Promise.resolve([...fakes.files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting })));
   };
+  const setPlaceholders = (values: Map<string, string>): boolean => {
+    fakes.written = new Map(values);
+    return true;
+  };
+  return { instance: { query, files: { parameters: { setPlaceholders } } } } as unknown as LocalPostgres;
+}
+
+/** The replicated state of a cluster whose primary is this node (1) or another (2). */
+function fakeClusterState({ isPrimary }: Fakes): unknown {
+  const grants = [{ epoch: 1, winner: { id: isPrimary ? 1 : 2 } }];
+  return { mode: "quorum", configs: [], phase: { kind: "open", epoch: 1 }, grants };
+}
+
+/** Starts the service on a standby, and lets it read the lines that the files have at the start. */
+async function startFixture(initialLines: Record<string, string> = {}): Promise<Fixture> {
+  const files = new Map(Object.entries(initialLines));
+  const fakes: Fakes = {
+    files,
+    proposed: [],
+    written: new Map(),
+    copiedAt: null,
+    isPrimary: false,
+    rejectedSetting: null,
+  };
+  const clock = manualClock();
   const { local: node } = await idleNode();
   node.lifecycle.enter("running");
   Object.assign(node, {
     clock,
     raft: { status: () => ({ members: [] }) },
+    state: (part: StatePart) => part === CLUSTER ? fakeClusterState(fakes) : node.machine.get(part),
   });
-  const instance = {
-    query: (sql: string) =>
-      Promise.resolve(
-        sql === COPIED_AT_QUERY
-          ? [{ modification: group.copiedAt }]
-          : [...files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting })),
-      ),
-    files: {
-      parameters: { setPlaceholders: (all: Map<string, string>) => written.push(new Map(all)) > 0 },
-    },
-  };
-  Object.assign(node, {
-    state: (part: StatePart) =>
-      part !== CLUSTER ? node.machine.get(part) : {
-        mode: group.mode,
-        configs: [],
-        phase: { kind: "open", epoch: 1 },
-        grants: [{ epoch: 1, winner: { id: group.isPrimary ? 1 : 2 } }],
-      },
-  });
-  const settings: GucService = new GucService(Ha.create(node, { instance } as unknown as LocalPostgres), (change) => {
-    if (group.mode === "off" && "raft.heartbeat_interval" in change) {
-      return Promise.reject(new Error("Not in this mode"));
-    }
-    proposed.push(change);
-    return Promise.resolve(commit(change));
-  });
-  await settings.writeDefaults();
-  const reload = async (): Promise<void> => {
-    settings.takeReloadRequest();
-    settings.configurationLoaded();
+
+  function commit(change: SettingTexts): void {
+    const all = Object.entries({ ...node.settings.shared, ...change });
+    const shared = Object.fromEntries(all.flatMap(([name, text]) => text === null ? [] : [[name, text]]));
+    node.settings.readShared = () => shared;
+    service.onClusterChange();
+  }
+  function propose(change: SettingTexts): Promise<void> {
+    if (fakes.rejectedSetting && fakes.rejectedSetting in change) return Promise.reject(new Error("Not in this mode"));
+    fakes.proposed.push(change);
+    commit(change);
+    return Promise.resolve();
+  }
+  /** Fires the service's timer, and lets the promises of the fakes resolve. */
+  async function settle(): Promise<void> {
     clock.pass(1000);
-    for (let turns = 0; turns < 20; turns++) await Promise.resolve();
-  };
-  return {
-    scope: node.scope,
-    settings,
-    clock,
-    files,
-    proposed,
-    group,
-    commit,
-    written,
-    reload,
-  };
-}
+    for (let turn = 0; turn < 20; turn++) await Promise.resolve();
+  }
 
-/** The row that SQL shows for the parameter `pgraft.<name>`. */
-function settingRow(
-  { settings }: Fixture,
-  name: string,
-): { readonly setting: string; readonly state: string; readonly reason: string | null } {
-  const view = settings.rows().find((row) => row.name === `pgraft.${name}`);
-  if (!view) throw new Error(`There is no ${name}`);
-  const { setting, state, reason } = view;
-  return { setting, state, reason };
-}
-
-Deno.test("a reload proposes a new value to the cluster, and a reset unsets it", async () => {
-  const fixture = await createFixture();
+  const service: GucService = new GucService(Ha.create(node, fakePostgres(fakes)), propose);
+  const fixture: Fixture = Object.assign(fakes, {
+    service,
+    commitElsewhere(change: SettingTexts): Promise<void> {
+      commit(change);
+      return settle();
+    },
+    reload(): Promise<void> {
+      service.takeReloadRequest();
+      service.configurationLoaded();
+      return settle();
+    },
+    row(name: string): SettingRow {
+      const { setting, state, reason } = present(service.rows().find((row) => row.name === `pgraft.${name}`), name);
+      return { setting, state, reason };
+    },
+    [Symbol.asyncDispose]: () => node.scope.close(),
+  });
+  await service.writeDefaults();
   await fixture.reload();
+  return fixture;
+}
+
+Deno.test("a new line is proposed to the cluster", async () => {
+  await using fixture = await startFixture();
 
   fixture.files.set("trace_enabled", "on");
   await fixture.reload();
-  assertEquals(settingRow(fixture, "trace_enabled").setting, "on");
+
+  assertEquals(fixture.proposed, [{ "bridge.trace": "on" }]);
+  assertEquals(fixture.row("trace_enabled").setting, "on");
+});
+
+Deno.test("removing a line unsets its value in the cluster", async () => {
+  await using fixture = await startFixture();
+  fixture.files.set("trace_enabled", "on");
+  await fixture.reload();
 
   fixture.files.delete("trace_enabled");
   await fixture.reload();
-  assertEquals(settingRow(fixture, "trace_enabled").setting, "off");
+
   assertEquals(fixture.proposed, [{ "bridge.trace": "on" }, { "bridge.trace": null }]);
-  await fixture.scope.close();
+  assertEquals(fixture.row("trace_enabled").setting, "off");
 });
 
-Deno.test("a reload also proposes a value that so far only this node's configuration has", async () => {
-  const fixture = await createFixture();
-  await fixture.reload();
+Deno.test("a new line is proposed even if this node already uses its value", async () => {
+  await using fixture = await startFixture();
 
+  // This node's own configuration has that level, but the others' might not.
   fixture.files.set("log_level", "info");
   await fixture.reload();
 
   assertEquals(fixture.proposed, [{ "log.level": "info" }]);
-  await fixture.scope.close();
 });
 
-Deno.test("a reset keeps a value that another node has set since", async () => {
-  const fixture = await createFixture();
-  await fixture.reload();
-
+Deno.test("removing a line keeps a value that another node has set since", async () => {
+  await using fixture = await startFixture();
   fixture.files.set("batch_size", "77");
   await fixture.reload();
+  await fixture.commitElsewhere({ "raft.batch_size": "88" });
 
-  fixture.commit({ "raft.batch_size": "88" });
   fixture.files.delete("batch_size");
   await fixture.reload();
 
-  assertEquals(settingRow(fixture, "batch_size").setting, "88");
-  await fixture.scope.close();
+  assertEquals(fixture.row("batch_size").setting, "88");
 });
 
 Deno.test("lines that a clone or rewind adds or removes are not proposed", async () => {
-  const fixture = await createFixture();
-  await fixture.reload();
-
+  await using fixture = await startFixture();
   fixture.files.set("batch_size", "77");
   await fixture.reload();
 
-  fixture.group.copiedAt = "later";
+  fixture.copiedAt = "later";
   fixture.files.delete("batch_size");
   fixture.files.set("log_level", "debug");
   await fixture.reload();
 
   assertEquals(fixture.proposed, [{ "raft.batch_size": "77" }]);
-  await fixture.scope.close();
 });
 
-Deno.test("an invalid value is refused with the allowed range, and the old value stays", async (t) => {
-  const fixture = await createFixture();
-  await fixture.reload();
+Deno.test("an invalid value is refused with the allowed range", async (t) => {
+  await using fixture = await startFixture();
 
   fixture.files.set("batch_size", "many");
   await fixture.reload();
 
-  const { setting, state, reason } = settingRow(fixture, "batch_size");
-  assertEquals([setting, state], ["4096", "refused"]);
+  const { setting, state, reason } = fixture.row("batch_size");
+  assertEquals(state, "refused");
+  assertEquals(setting, "4096", "the default stays");
   await assertWording(t, present(reason, "the message"));
+});
+
+Deno.test("correcting an invalid value clears its refusal", async () => {
+  await using fixture = await startFixture();
+  fixture.files.set("batch_size", "many");
+  await fixture.reload();
 
   fixture.files.set("batch_size", "50");
   await fixture.reload();
-  assertEquals(settingRow(fixture, "batch_size"), { setting: "50", state: "applied", reason: null });
-  await fixture.scope.close();
+
+  assertEquals(fixture.row("batch_size"), { setting: "50", state: "applied", reason: null });
 });
 
-Deno.test("Raft's timeouts are proposed together, and only once", async () => {
-  const fixture = await createFixture();
-  await fixture.reload();
+Deno.test("Raft's timeouts, which depend on each other, are applied in one proposal", async () => {
+  await using fixture = await startFixture();
 
   fixture.files.set("heartbeat_interval", "200");
   fixture.files.set("election_timeout", "2s");
   await fixture.reload();
-  await fixture.reload();
 
   assertEquals(fixture.proposed, [{ "raft.heartbeat_interval": "200", "raft.election_timeout": "2s" }]);
-  assertEquals(settingRow(fixture, "election_timeout").setting, "2000");
-  assertEquals(settingRow(fixture, "heartbeat_interval").state, "applied");
-  await fixture.scope.close();
+  assertEquals(fixture.row("election_timeout").setting, "2000");
+  assertEquals(fixture.row("heartbeat_interval").state, "applied");
 });
 
-Deno.test("timeouts that were in the files before the start are not proposed", async (t) => {
-  const fixture = await createFixture();
-  fixture.files.set("heartbeat_interval", "150");
+Deno.test("a second reload does not propose unchanged timeouts again", async () => {
+  await using fixture = await startFixture();
+  fixture.files.set("heartbeat_interval", "200");
+  fixture.files.set("election_timeout", "2s");
   await fixture.reload();
+
+  await fixture.reload();
+
+  assertEquals(fixture.proposed.length, 1);
+  assertEquals(fixture.row("heartbeat_interval").state, "applied");
+});
+
+Deno.test("a timeout that was in the files before the start is overridden by the cluster's", async (t) => {
+  await using fixture = await startFixture({ heartbeat_interval: "150" });
+
+  const { setting, reason } = fixture.row("heartbeat_interval");
 
   assertEquals(fixture.proposed, []);
-  assertEquals(settingRow(fixture, "heartbeat_interval").setting, "250");
-  await assertWording(t, present(settingRow(fixture, "heartbeat_interval").reason, "the message"));
-  await fixture.scope.close();
+  assertEquals(setting, "250", "the cluster's default");
+  await assertWording(t, present(reason, "the message"));
 });
 
-Deno.test("timeouts that the cluster rejects show its reason, and do not block other values", async () => {
-  const fixture = await createFixture();
+Deno.test("a timeout that the cluster rejects shows the cluster's reason", async () => {
+  await using fixture = await startFixture();
+  fixture.rejectedSetting = "raft.heartbeat_interval";
+
+  fixture.files.set("heartbeat_interval", "200");
   await fixture.reload();
 
-  // In this mode, the fake cluster rejects the heartbeat interval.
-  fixture.group.mode = "off";
+  assertMatch(fixture.row("heartbeat_interval").reason ?? "", /Not in this mode/);
+});
+
+Deno.test("a timeout that the cluster rejects does not block other values of the same reload", async () => {
+  await using fixture = await startFixture();
+  fixture.rejectedSetting = "raft.heartbeat_interval";
+
   fixture.files.set("heartbeat_interval", "200");
   fixture.files.set("log_level", "debug");
   await fixture.reload();
 
-  assertMatch(settingRow(fixture, "heartbeat_interval").reason ?? "", /Not in this mode/);
   assertEquals(fixture.proposed, [{ "log.level": "debug" }]);
-  await fixture.scope.close();
 });
 
-Deno.test("a change from another node is applied, written for PostgreSQL, and requests one reload", async () => {
-  const fixture = await createFixture();
-  await fixture.reload();
-  fixture.settings.takeReloadRequest();
+const FASTER_TIMEOUTS = { "raft.heartbeat_interval": "50ms", "raft.election_timeout": "500ms" };
 
-  fixture.commit({ "raft.heartbeat_interval": "50ms", "raft.election_timeout": "500ms" });
-  fixture.clock.pass(1000);
-  for (let turns = 0; turns < 20; turns++) await Promise.resolve();
+Deno.test("a change from another node becomes visible in SQL", async () => {
+  await using fixture = await startFixture();
 
-  assertEquals(settingRow(fixture, "heartbeat_interval").setting, "50");
-  assertEquals(fixture.written.at(-1)?.get("pgraft.election_timeout"), "500");
-  assertEquals(fixture.settings.takeReloadRequest(), true);
-  assertEquals(fixture.settings.takeReloadRequest(), false);
-  await fixture.scope.close();
+  await fixture.commitElsewhere(FASTER_TIMEOUTS);
+
+  assertEquals(fixture.row("heartbeat_interval").setting, "50");
+  assertEquals(fixture.written.get("pgraft.election_timeout"), "500");
 });
 
-Deno.test("is_primary follows a promotion, and its old default is not mistaken for a user's change", async () => {
-  const fixture = await createFixture();
+Deno.test("a change from another node requests exactly one reload of PostgreSQL", async () => {
+  await using fixture = await startFixture();
+  // Discard any request from the start.
+  fixture.service.takeReloadRequest();
+
+  await fixture.commitElsewhere(FASTER_TIMEOUTS);
+
+  assertEquals(fixture.service.takeReloadRequest(), true);
+  assertEquals(fixture.service.takeReloadRequest(), false);
+});
+
+Deno.test("is_primary follows a promotion, without taking its former value for a user's change", async () => {
+  await using fixture = await startFixture();
+
+  fixture.isPrimary = true;
   await fixture.reload();
 
-  fixture.group.isPrimary = true;
+  assertEquals(fixture.row("is_primary"), { setting: "on", state: "applied", reason: null });
+});
+
+Deno.test("a user's value for is_primary is refused", async () => {
+  await using fixture = await startFixture();
+  fixture.isPrimary = true;
   await fixture.reload();
-  assertEquals(settingRow(fixture, "is_primary"), { setting: "on", state: "applied", reason: null });
 
   fixture.files.set("is_primary", "maybe");
   await fixture.reload();
-  assertEquals(settingRow(fixture, "is_primary").state, "refused");
-  await fixture.scope.close();
+
+  assertEquals(fixture.row("is_primary").state, "refused");
 });
 
-Deno.test("a setting that needs a restart, is read-only or is ignored is refused with the reason", async (t) => {
-  const fixture = await createFixture();
+Deno.test("a new node_id is refused, because it needs a restart", async (t) => {
+  await using fixture = await startFixture();
+
+  fixture.files.set("node_id", "9");
   await fixture.reload();
 
-  for (const name of ["node_id", "cluster_size", "worker_interval"]) {
-    fixture.files.set(name, "9");
-  }
+  await assertWording(t, present(fixture.row("node_id").reason, "the message"));
+});
+
+Deno.test("a new cluster_size is refused with a pointer to pgraft_add_node()", async () => {
+  await using fixture = await startFixture();
+
+  fixture.files.set("cluster_size", "9");
   await fixture.reload();
 
-  await assertWording(t, present(settingRow(fixture, "node_id").reason, "the message"));
-  assertMatch(settingRow(fixture, "cluster_size").reason ?? "", /pgraft_add_node/);
-  await assertWording(t, present(settingRow(fixture, "worker_interval").reason, "the message"));
-  await fixture.scope.close();
+  assertMatch(fixture.row("cluster_size").reason ?? "", /pgraft_add_node/);
+});
+
+Deno.test("a new worker_interval is refused, because there is no background worker", async (t) => {
+  await using fixture = await startFixture();
+
+  fixture.files.set("worker_interval", "9");
+  await fixture.reload();
+
+  await assertWording(t, present(fixture.row("worker_interval").reason, "the message"));
 });

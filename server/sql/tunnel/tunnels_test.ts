@@ -1,3 +1,9 @@
+/**
+ * A tunnel is a Unix socket on one node that leads to PostgreSQL on another, through the nodes' own connection. Here
+ * it leads from node 1 to node 2, and a plain listener stands in for PostgreSQL.
+ *
+ * @module
+ */
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { present, Scope, systemClock, writeAll } from "../../../base/mod.ts";
@@ -7,50 +13,95 @@ import type { TunnelFrames } from "./frames.ts";
 import { SqlTunnels } from "./tunnels.ts";
 
 const PORT = 5432;
+const CONNECTION_FAILURE = "08006";
 
-Deno.test("a tunnel reports a server that is down, and carries bytes both ways once it is up", async () => {
-  await using scope = new Scope();
+interface Tunnel {
+  /** Connects to the tunnel's socket on node 1. */
+  connect(): Promise<Deno.UnixConn>;
+  /** Starts listening on PostgreSQL's socket on node 2. */
+  startServer(): Deno.UnixListener;
+}
+
+/** Opens a tunnel between two fake nodes, until the scope is closed. */
+async function openTunnel(scope: Scope): Promise<Tunnel> {
   const root = await Deno.makeTempDir();
   scope.defer(() => Deno.remove(root, { recursive: true }));
 
-  // Two fake nodes, which reach each other through these handlers. They register in the order of their IDs.
+  // A node receives bytes by downloading them from its peer. Each adds its handler here, node 1 first.
   const downloads: ((name: string) => Promise<TunnelFrames | null>)[] = [];
-  async function* download({ id }: { id: number }, name: string): AsyncGenerator<Uint8Array> {
-    yield* present(await downloads[id - 1]?.(name), "the download");
+  async function* download(peer: { id: number }, name: string): AsyncGenerator<Uint8Array> {
+    yield* present(await downloads[peer.id - 1]?.(name), "the download");
   }
-  const [tunnels] = [1, 2].map((id) => {
+  function startNode({ id, peerId }: { id: number; peerId: number }): SqlTunnels {
     const node = {
       id,
       clock: systemClock(),
       signal: scope.signal,
       background: scope,
       config: { postgresql: { listen: { port: PORT } } },
-      otherMembers: () => [{ id: 3 - id }],
+      otherMembers: () => [{ id: peerId }],
       peers: { downloads, download },
     };
-    Deno.mkdirSync(join(root, `${id}`));
-    return new SqlTunnels(node as unknown as LocalNode, join(root, `${id}`));
-  });
-  // Node 1 offers a local socket that leads to PostgreSQL on node 2.
-  const { directory, port } = await present(tunnels, "node 1").socketOf(2);
-  const connect = () => Deno.connect({ transport: "unix", path: socketIn(directory, port) });
+    Deno.mkdirSync(join(root, `node${id}`));
+    return new SqlTunnels(node as unknown as LocalNode, join(root, `node${id}`));
+  }
 
-  // Nothing listens on node 2 yet, so the client gets connection_failure (08006).
-  using refused = await connect();
-  assertStringIncludes(await new Response(refused.readable).text(), "\0C08006\0");
+  const node1 = startNode({ id: 1, peerId: 2 });
+  startNode({ id: 2, peerId: 1 });
+  const { directory, port } = await node1.socketOf(2);
+  return {
+    connect: () => Deno.connect({ transport: "unix", path: socketIn(directory, port) }),
+    startServer: () => Deno.listen({ transport: "unix", path: socketIn(join(root, "node2"), PORT) }),
+  };
+}
 
-  // This listener stands in for PostgreSQL.
-  using listener = Deno.listen({ transport: "unix", path: socketIn(join(root, "2"), PORT) });
-  using client = await connect();
+function readToEnd(conn: Deno.Conn): Promise<Uint8Array> {
+  return new Response(conn.readable).bytes();
+}
+
+async function readByte(conn: Deno.Conn): Promise<number | undefined> {
+  const buffer = new Uint8Array(1);
+  await conn.read(buffer);
+  return buffer[0];
+}
+
+Deno.test("a tunnel reports connection_failure if the server is down", async () => {
+  await using scope = new Scope();
+  const tunnel = await openTunnel(scope);
+
+  using client = await tunnel.connect();
+  const response = new TextDecoder().decode(await readToEnd(client));
+
+  // Field C of an ErrorResponse is the SQLSTATE.
+  assertStringIncludes(response, `\0C${CONNECTION_FAILURE}\0`);
+});
+
+Deno.test("a tunnel carries a client's bytes to a server that was down before", async () => {
+  await using scope = new Scope();
+  const tunnel = await openTunnel(scope);
+  using refused = await tunnel.connect();
+  await readToEnd(refused);
+  using listener = tunnel.startServer();
+
+  using client = await tunnel.connect();
   using server = await listener.accept();
   await writeAll(client, Uint8Array.of(7));
-  const request = new Uint8Array(1);
-  await server.read(request);
-  assertEquals(request[0], 7);
 
-  const severalFrames = Uint8Array.from({ length: 200_000 }, (_, index) => index % 251);
-  const received = new Response(client.readable).bytes();
-  await writeAll(server, severalFrames);
+  assertEquals(await readByte(server), 7);
+});
+
+Deno.test("a tunnel carries a response of several frames to the client intact", async () => {
+  await using scope = new Scope();
+  const tunnel = await openTunnel(scope);
+  using listener = tunnel.startServer();
+  using client = await tunnel.connect();
+  using server = await listener.accept();
+  // The period is a prime, so that swapped frames would show.
+  const response = Uint8Array.from({ length: 200_000 }, (_, index) => index % 251);
+
+  const received = readToEnd(client);
+  await writeAll(server, response);
   await server.closeWrite();
-  assertEquals(await received, severalFrames);
+
+  assertEquals(await received, response);
 });
