@@ -1,11 +1,14 @@
-// Tests the explanation of why each member can or cannot become the primary.
-//
-// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
-// been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms (epoch, seal, grant,
-// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
-
+/**
+ * Tests the explanation of why each node can or cannot become the primary.
+ *
+ * In `openState()`, node 1 is the primary, and nodes 2 and 3 are its standbys. In `sealingState()`, a failover has
+ * begun: each node must seal, that is, stop receiving WAL and report its final position. `alive(report)` is a node
+ * whose pgraft process responds with that report, and `report(id)` is that of a streaming standby.
+ *
+ * @module
+ */
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import type { DatabaseNode } from "../../pg/cluster/mod.ts";
+import type { ClusterState, DatabaseNode } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
 import { member, membersById, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
@@ -19,30 +22,74 @@ import {
 import type { Explanation } from "../ha/policy_messages.ts";
 import { explainMembers } from "./failover.ts";
 
-function codes(seen: Readonly<Record<number, Observation>>, state = openState()): string[] {
-  return explainMembers(state, policyInput(seen)).map(({ code }) => code);
+const HEALTHY = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)) };
+const FAILOVER_TIMEOUT_MS = 5000;
+/** Identifies a data directory other than the one that node 3 reports, which is 30. */
+const OTHER_INCARNATION = 31;
+
+/** The code of each node's explanation, by the node's ID. */
+function codesOf(state: ClusterState, seen: Readonly<Record<number, Observation>>): Record<number, string> {
+  return Object.fromEntries(explainMembers(state, policyInput(seen)).map(({ member, code }) => [member, code]));
 }
 
-Deno.test("explainMembers() gives each member's role, or why it cannot be promoted", () => {
-  const all = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)) };
-  assertEquals(codes(all), ["primary", "standby", "standby"]);
-  assertEquals(codes({}), ["primary", "node_unreachable", "node_unreachable"]);
+function stateWithNode3(patch: Parameters<typeof member>[1]): ClusterState {
+  return openState({ members: membersById(member(1), member(2), member(3, patch)) });
+}
 
-  const odd = { 1: unheard("gone", 5), 2: alive(null), 3: alive(report(3, { position: null })) };
-  assertEquals(codes(odd), ["primary", "no_report", "no_data"]);
+Deno.test("explainMembers() gives the roles in a healthy cluster", () => {
+  const codes = codesOf(openState(), HEALTHY);
 
-  const tagged = openState({
-    members: membersById(member(1), member(2, { tags: { nofailover: true } }), member(3, { incarnation: 31 })),
-  });
-
-  assertEquals(codes(all, tagged), ["primary", "nofailover", "not_registered"]);
+  assertEquals(codes, { 1: "primary", 2: "standby", 3: "standby" });
 });
 
-Deno.test("during an attempt the explanation says who has not sealed, and who has more WAL", () => {
-  const seen = { 1: alive(report(1)), 2: alive(sealedReport(2, 90)), 3: alive(sealedReport(3, 100)) };
-  assertEquals(codes(seen, sealingState()), ["no_final_wal_position", "behind", "candidate"]);
+Deno.test("explainMembers() calls standbys unreachable if nothing was heard from them", () => {
+  const codes = codesOf(openState(), {});
+
+  assertEquals(codes, { 1: "primary", 2: "node_unreachable", 3: "node_unreachable" });
 });
 
+Deno.test("explainMembers() still names the primary just after its pgraft process has exited", () => {
+  const exitedMsAgo = 5;
+
+  const codes = codesOf(openState(), { ...HEALTHY, 1: unheard("gone", exitedMsAgo) });
+
+  assertEquals(codes[1], "primary");
+});
+
+Deno.test("explainMembers() rules out a node that responds without a report", () => {
+  const codes = codesOf(openState(), { ...HEALTHY, 2: alive(null) });
+
+  assertEquals(codes[2], "no_report");
+});
+
+Deno.test("explainMembers() rules out a node that has no WAL position", () => {
+  const codes = codesOf(openState(), { ...HEALTHY, 3: alive(report(3, { position: null })) });
+
+  assertEquals(codes[3], "no_data");
+});
+
+Deno.test("explainMembers() rules out a node that is tagged nofailover", () => {
+  const codes = codesOf(stateWithNode3({ tags: { nofailover: true } }), HEALTHY);
+
+  assertEquals(codes, { 1: "primary", 2: "standby", 3: "nofailover" });
+});
+
+Deno.test("explainMembers() rules out a node whose data directory is not the registered one", () => {
+  const codes = codesOf(stateWithNode3({ incarnation: OTHER_INCARNATION }), HEALTHY);
+
+  assertEquals(codes[3], "not_registered");
+});
+
+Deno.test("during a failover, the candidate is the sealed node with the most WAL", () => {
+  const sealedAt = (id: number, { lsn }: { lsn: number }): Observation => alive(sealedReport(id, lsn));
+  const notSealed = alive(report(1));
+
+  const codes = codesOf(sealingState(), { 1: notSealed, 2: sealedAt(2, { lsn: 90 }), 3: sealedAt(3, { lsn: 100 }) });
+
+  assertEquals(codes, { 1: "no_final_wal_position", 2: "behind", 3: "candidate" });
+});
+
+/** An epoch counts the changes of primary. */
 const POSITION = { epoch: 1, lsn: 0x3000100 };
 const SHOWN_POSITION = "LSN 0/3000100 (primary change 1)";
 
@@ -50,48 +97,57 @@ function textOf(id: number, explanations: readonly Explanation[]): string {
   return explanations.find(({ member }) => member === id)?.text ?? "";
 }
 
-Deno.test("a node that cannot be promoted still shows its WAL position", () => {
-  const exclusions: Partial<DatabaseNode>[] = [
-    { isReplica: true },
-    { isRemote: true },
-    { maintenance: true },
-    { stopped: true },
-    { leaving: true },
-    { tags: { ...member(3).tags, nofailover: true } },
-    { incarnation: 31 },
-  ];
-  const input = policyInput({ 3: alive(report(3, { position: POSITION })) });
+/** Reasons for which a node cannot be promoted. */
+const EXCLUSIONS: Record<string, Partial<DatabaseNode>> = {
+  "is a read replica": { isReplica: true },
+  "is in another site": { isRemote: true },
+  "is in maintenance": { maintenance: true },
+  "was stopped": { stopped: true },
+  "is being removed": { leaving: true },
+  "is tagged nofailover": { tags: { ...member(3).tags, nofailover: true } },
+  "has an unregistered data directory": { incarnation: OTHER_INCARNATION },
+};
 
-  for (const exclusion of exclusions) {
-    const state = openState({ members: membersById(member(1), member(2), { ...member(3), ...exclusion }) });
+for (const [name, exclusion] of Object.entries(EXCLUSIONS)) {
+  Deno.test(`a node that ${name} still shows its WAL position`, () => {
+    const input = policyInput({ 3: alive(report(3, { position: POSITION })) });
 
-    assertStringIncludes(textOf(3, explainMembers(state, input)), SHOWN_POSITION, JSON.stringify(exclusion));
-  }
-});
+    const explanations = explainMembers(stateWithNode3(exclusion), input);
 
-Deno.test("the primary and a node that has not sealed show their WAL positions", () => {
-  const input = policyInput({
-    1: alive(primaryReport({}, { position: POSITION })),
-    2: alive(report(2, { position: POSITION })),
+    assertStringIncludes(textOf(3, explanations), SHOWN_POSITION);
   });
+}
 
-  assertStringIncludes(textOf(1, explainMembers(openState(), input)), SHOWN_POSITION);
-  assertStringIncludes(textOf(2, explainMembers(sealingState(), input)), SHOWN_POSITION);
+Deno.test("the primary shows its WAL position", () => {
+  const input = policyInput({ 1: alive({ ...primaryReport(), position: POSITION }) });
+
+  const explanations = explainMembers(openState(), input);
+
+  assertStringIncludes(textOf(1, explanations), SHOWN_POSITION);
 });
 
-Deno.test("the WAL position of an unreachable node is marked as its last reported one", () => {
-  const lost = { ...unheard("gone", 5000), report: report(3, { position: POSITION }) };
+Deno.test("during a failover, a node that has not sealed shows its WAL position", () => {
+  const input = policyInput({ 2: alive(report(2, { position: POSITION })) });
 
-  const text = textOf(3, explainMembers(openState(), policyInput({ 3: lost })));
+  const explanations = explainMembers(sealingState(), input);
 
-  assertStringIncludes(text, `last reported WAL position was ${SHOWN_POSITION}`);
+  assertStringIncludes(textOf(2, explanations), SHOWN_POSITION);
+});
+
+Deno.test("the WAL position of a node that is down is marked as its last reported one", () => {
+  const down = { ...unheard("gone", FAILOVER_TIMEOUT_MS), report: report(3, { position: POSITION }) };
+
+  const explanations = explainMembers(openState(), policyInput({ 3: down }));
+
+  assertStringIncludes(textOf(3, explanations), `last reported WAL position was ${SHOWN_POSITION}`);
 });
 
 Deno.test("a node that has restarted without a quorum shows its own WAL position before its first report", () => {
-  const input = policyInput({ 3: { ...unheard("silent", 5000), report: null, isStarting: true } });
+  const starting: Observation = { ...unheard("silent", FAILOVER_TIMEOUT_MS), report: null, isStarting: true };
+  const localNode = { id: 3, position: POSITION };
 
-  const explanations = explainMembers(openState(), input, { id: 3, position: POSITION });
+  const explanations = explainMembers(openState(), policyInput({ 3: starting }), localNode);
 
-  assertEquals(explanations.at(-1)?.code, "no_report");
+  assertEquals(explanations.find(({ member }) => member === 3)?.code, "no_report");
   assertStringIncludes(textOf(3, explanations), SHOWN_POSITION);
 });

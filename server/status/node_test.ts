@@ -1,19 +1,52 @@
-// Tests the HTTP API for status and membership.
-//
-// `withNode()` starts a single node without PostgreSQL, and `ask()` sends it an HTTP request.
-
+/**
+ * Tests the HTTP API for status and membership.
+ *
+ * `withNode()` starts a cluster of one witness, a node without PostgreSQL, and `ask()` sends it a request.
+ * `newcomer(id)` starts a stub that answers as that node but never replicates, and returns its Raft address. An
+ * incarnation is a number that tells a node from an earlier one with the same ID.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { present } from "../../base/mod.ts";
+import {
+  type ApiTestNode,
+  type ApiTestResponse,
+  type TestJson,
+  withNode,
+} from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a node shows itself, its cluster and its members", () =>
-  withNode(async ({ ask, api }) => {
-    const status = (await ask("GET", "/v1/status")).body;
-    const { raft, uptime_ms, raft_address, incarnation: ownIncarnation, ...rest } = status;
+/** A well-formed request to add a node, at an address where nothing listens. */
+const ABSENT_NODE = { id: 2, raft_address: "127.0.0.1:8" };
 
-    assertEquals(rest, {
+function assertProblem(response: ApiTestResponse, status: number, code: string): void {
+  assertEquals(response.status, status);
+  assertEquals(response.body.code, code);
+}
+
+/** Asks to add a new stub as node 2, a learner: a member that does not vote. */
+async function addLearner({ ask, newcomer }: ApiTestNode, fields: TestJson = {}): Promise<ApiTestResponse> {
+  return await ask("POST", "/v1/nodes", { id: 2, raft_address: await newcomer(2), role: "learner", ...fields });
+}
+
+/** Runs a test on a cluster that has node 2 as a learner. */
+function withLearner(run: (node: ApiTestNode) => Promise<void>): Promise<void> {
+  return withNode(async (node) => {
+    assertEquals((await addLearner(node)).status, 201);
+    await run(node);
+  });
+}
+
+Deno.test("GET /v1/status describes the node", () =>
+  withNode(async ({ ask, api }) => {
+    const { body } = await ask("GET", "/v1/status");
+
+    const { raft: _raft, raft_address: _address, incarnation: _incarnation, uptime_ms, ...fixedFields } = body;
+    assert(Number(uptime_ms) >= 0);
+    assertEquals(fixedFields, {
       id: 1,
       name: "node1",
       version: "1.2.3",
@@ -24,8 +57,13 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       disk_full: false,
       api,
     });
-    assert(Number(uptime_ms) >= 0);
-    assertEquals(Object.keys(raft as TestJson), [
+  }));
+
+Deno.test("GET /v1/status has the node's Raft counters", () =>
+  withNode(async ({ ask }) => {
+    const { body } = await ask("GET", "/v1/status");
+
+    assertEquals(Object.keys(body.raft as TestJson), [
       "role",
       "term",
       "leader_id",
@@ -38,10 +76,15 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       "log_bytes",
       "configuration_index",
     ]);
+  }));
 
-    // The cluster.
-    const { members, term, ...cluster } = (await ask("GET", "/v1/cluster")).body;
-    assertEquals(cluster, {
+Deno.test("GET /v1/cluster describes a cluster without PostgreSQL", () =>
+  withNode(async ({ ask }) => {
+    const { body } = await ask("GET", "/v1/cluster");
+
+    const { members: _members, term, ...fixedFields } = body;
+    assert(Number(term) > 0);
+    assertEquals(fixedFields, {
       name: "pgraft_cluster",
       leader_id: 1,
       has_quorum: true,
@@ -53,35 +96,44 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       routers: { nodes: [], standalone: [], tokens: [] },
       sync: null,
     });
-    assert(Number(term) > 0);
-    assertEquals(members, [{
+  }));
+
+Deno.test("GET /v1/cluster lists the node as a witness", () =>
+  withNode(async ({ ask, api }) => {
+    const { body: status } = await ask("GET", "/v1/status");
+
+    const { body } = await ask("GET", "/v1/cluster");
+
+    assertEquals(body.members, [{
       id: 1,
       name: "node1",
       kind: "witness",
       role: "none",
       state: "running",
       raft: "leader",
-      raft_address,
+      raft_address: status.raft_address,
       api,
       last_contact_ms: 0,
       tags: {},
     }]);
+  }));
 
-    // The Raft membership.
-    const nodes = (await ask("GET", "/v1/nodes")).body;
-    assertEquals(nodes.configuration_index, 1);
+Deno.test("GET /v1/nodes lists the Raft membership", () =>
+  withNode(async ({ ask, api }) => {
+    const { body: status } = await ask("GET", "/v1/status");
 
-    const [node] = nodes.nodes as TestJson[];
-    assert(node);
+    const { body } = await ask("GET", "/v1/nodes");
 
-    const { incarnation, match_index, ...shown } = node;
-    assertEquals(incarnation, ownIncarnation);
-    assert(Number(incarnation) > 0 && Number(match_index) > 0);
-    assertEquals(shown, {
+    const { match_index, ...node } = present((body.nodes as TestJson[])[0], "a node");
+    assertEquals(body.configuration_index, 1);
+    assert(Number(match_index) > 0);
+    assert(Number(node.incarnation) > 0);
+    assertEquals(node, {
       id: 1,
+      incarnation: status.incarnation,
       name: "node1",
       role: "voter",
-      raft_address,
+      raft_address: status.raft_address,
       api,
       version: "1.2.3",
       max_feature_level: 1,
@@ -89,94 +141,170 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       last_contact_ms: 0,
       active: true,
     });
-
-    const firstNode = (await ask("GET", "/v1/nodes/1")).body;
-    assertEquals([firstNode.id, firstNode.incarnation], [1, incarnation]);
-    assertEquals((await ask("GET", "/v1/nodes/2")).body.code, "not_found");
   }));
 
-Deno.test("members are added, promoted and removed as far as the quorum allows", (t) =>
-  withNode(async ({ ask, newcomer }) => {
-    const absent = { id: 2, raft_address: "127.0.0.1:8" };
-    const unknown = await ask("POST", "/v1/nodes", absent);
-
-    await assertWording(t, unknown.body.detail);
-
-    const learner = { id: 2, raft_address: await newcomer(2), role: "learner" };
-    const stale = { ...learner, expected_configuration_index: 99 };
-
-    assertEquals((await ask("POST", "/v1/nodes", stale)).body.code, "conflict");
-
-    const added = await ask("POST", "/v1/nodes", learner);
-    assertEquals([added.status, added.body], [201, { id: 2, added: true }]);
-
-    const { body } = await ask("GET", "/v1/nodes/2");
-    assertEquals([body.role, body.name], ["learner", "node2"]);
-
-    const other = { ...learner, raft_address: await newcomer(2) };
-    assertEquals((await ask("POST", "/v1/nodes", other)).body.code, "conflict");
-
-    // It never caught up.
-    const promoted = await ask("POST", "/v1/nodes/2/promote", {});
-    assertEquals([promoted.status, promoted.body.code], [409, "conflict"]);
-
-    const target = await ask("POST", "/v1/transfer", { target: 2 });
-    assert(target.status >= 409, JSON.stringify(target.body));
-
-    const removed = await ask("DELETE", "/v1/nodes/2");
-    assertEquals([removed.status, removed.body.removed], [200, true]);
-    assertEquals(removed.body.api, null, "it has never registered");
-    assertEquals((await ask("GET", "/v1/nodes/2")).status, 404);
-
-    for (const [method, path] of [["DELETE", "/v1/nodes/2"], ["POST", "/v1/nodes/2/promote"]] as const) {
-      const missing = await ask(method, path, method === "POST" ? {} : undefined);
-      assertEquals([missing.status, missing.body.code], [404, "not_found"]);
-    }
-
-    const last = await ask("DELETE", "/v1/nodes/1");
-    assertEquals([last.status, last.body.code], [409, "conflict"]);
-    assertEquals((await ask("PUT", "/v1/kv/a", { value: "1" })).status, 200);
-  }));
-
-Deno.test("a single node accepts an election and a snapshot, and refuses a leadership transfer", () =>
+Deno.test("GET /v1/nodes/ID returns that member", () =>
   withNode(async ({ ask }) => {
-    const election = await ask("POST", "/v1/election", {});
-    assertEquals([election.status, election.body.leader_id], [200, 1]);
+    const { body: status } = await ask("GET", "/v1/status");
 
-    const transfer = await ask("POST", "/v1/transfer", {});
-    assertEquals([transfer.status, transfer.body.code], [409, "conflict"]);
+    const { body } = await ask("GET", "/v1/nodes/1");
 
+    assertEquals(body.id, 1);
+    assertEquals(body.incarnation, status.incarnation);
+  }));
+
+Deno.test("GET /v1/nodes/ID returns 404 for an unknown node", () =>
+  withNode(async ({ ask }) => {
+    const response = await ask("GET", "/v1/nodes/2");
+
+    assertProblem(response, 404, "not_found");
+  }));
+
+Deno.test("POST /v1/nodes adds a learner", () =>
+  withNode(async (node) => {
+    const response = await addLearner(node);
+
+    assertEquals(response.status, 201);
+    assertEquals(response.body, { id: 2, added: true });
+    const { body: learner } = await node.ask("GET", "/v1/nodes/2");
+    assertEquals(learner.role, "learner");
+    assertEquals(learner.name, "node2");
+  }));
+
+Deno.test("POST /v1/nodes explains how to join if the node is unreachable", (t) =>
+  withNode(async ({ ask }) => {
+    const response = await ask("POST", "/v1/nodes", ABSENT_NODE);
+
+    await assertWording(t, response.body.detail);
+  }));
+
+Deno.test("POST /v1/nodes refuses a caller that expects another version of the membership", () =>
+  withNode(async (node) => {
+    const response = await addLearner(node, { expected_configuration_index: 99 });
+
+    assertProblem(response, 409, "conflict");
+  }));
+
+Deno.test("POST /v1/nodes refuses a member's ID at another address", () =>
+  withLearner(async (node) => {
+    const response = await addLearner(node);
+
+    assertProblem(response, 409, "conflict");
+  }));
+
+Deno.test("a learner that has not caught up cannot be promoted", () =>
+  withLearner(async ({ ask }) => {
+    const response = await ask("POST", "/v1/nodes/2/promote", {});
+
+    assertProblem(response, 409, "conflict");
+  }));
+
+Deno.test("leadership cannot be transferred to a learner", () =>
+  withLearner(async ({ ask }) => {
+    const response = await ask("POST", "/v1/transfer", { target: 2 });
+
+    assert(response.status >= 409, JSON.stringify(response.body));
+  }));
+
+Deno.test("DELETE /v1/nodes/ID removes a learner", () =>
+  withLearner(async ({ ask }) => {
+    const response = await ask("DELETE", "/v1/nodes/2");
+
+    assertEquals(response.status, 200);
+    assertEquals(response.body.removed, true);
+    assertEquals(response.body.api, null, "the stub has never announced an API address");
+    assertProblem(await ask("GET", "/v1/nodes/2"), 404, "not_found");
+  }));
+
+Deno.test("a removed node cannot be removed again", () =>
+  withLearner(async ({ ask }) => {
+    await ask("DELETE", "/v1/nodes/2");
+
+    const response = await ask("DELETE", "/v1/nodes/2");
+
+    assertProblem(response, 404, "not_found");
+  }));
+
+Deno.test("a removed node cannot be promoted", () =>
+  withLearner(async ({ ask }) => {
+    await ask("DELETE", "/v1/nodes/2");
+
+    const response = await ask("POST", "/v1/nodes/2/promote", {});
+
+    assertProblem(response, 404, "not_found");
+  }));
+
+Deno.test("the last remaining node cannot be removed", () =>
+  withLearner(async ({ ask }) => {
+    await ask("DELETE", "/v1/nodes/2");
+
+    const response = await ask("DELETE", "/v1/nodes/1");
+
+    assertProblem(response, 409, "conflict");
+    const write = await ask("PUT", "/v1/kv/a", { value: "1" });
+    assertEquals(write.status, 200, "the cluster still works");
+  }));
+
+Deno.test("a single node wins the election that it is asked to hold", () =>
+  withNode(async ({ ask }) => {
+    const response = await ask("POST", "/v1/election", {});
+
+    assertEquals(response.status, 200);
+    assertEquals(response.body.leader_id, 1);
+  }));
+
+Deno.test("a single node refuses a leadership transfer", () =>
+  withNode(async ({ ask }) => {
+    const response = await ask("POST", "/v1/transfer", {});
+
+    assertProblem(response, 409, "conflict");
+  }));
+
+Deno.test("POST /v1/snapshot starts a snapshot", () =>
+  withNode(async ({ ask }) => {
     await ask("PUT", "/v1/kv/a", { value: "1" });
-    const snapshot = await ask("POST", "/v1/snapshot", {});
 
-    assertEquals([snapshot.status, snapshot.body], [202, { started: true }]);
+    const response = await ask("POST", "/v1/snapshot", {});
+
+    assertEquals(response.status, 202);
+    assertEquals(response.body, { started: true });
   }));
 
-Deno.test("malformed requests are refused, and name their field", (t) =>
+Deno.test("POST /v1/nodes rejects a port that fetch() blocks", (t) =>
   withNode(async ({ ask }) => {
-    const node = { id: 2, raft_address: "127.0.0.1:8" };
-    const blockedPort = { ...node, raft_address: "10.0.0.4:10080" };
-    const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
-      ["POST", "/v1/nodes", {}, /id: .*raft_address: /],
-      ["POST", "/v1/nodes", { ...node, id: 1001 }, /^id: /],
-      ["POST", "/v1/nodes", { ...node, role: "boss" }, /^role: /],
-      ["POST", "/v1/nodes", { ...node, raft_address: "" }, /^raft_address: /],
-      ["POST", "/v1/nodes", { ...node, raft_address: "nowhere" }, /^raft_address: /],
-      ["POST", "/v1/nodes", blockedPort, /^raft_address: /],
-      ["DELETE", "/v1/nodes/0", undefined, /^id: /],
-      ["DELETE", "/v1/nodes/x", undefined, /^id: /],
-      ["DELETE", "/v1/nodes/2?force=maybe", undefined, /^force: /],
-      ["GET", "/v1/nodes/x", undefined, /^id: /],
-      ["POST", "/v1/transfer", { target: "2" }, /^target: /],
-      ["POST", "/v1/transfer", { to: 2 }, /to/],
-      ["POST", "/v1/election", { id: 1 }, /id/],
-      ["POST", "/v1/snapshot", { now: true }, /now/],
-    ];
+    const response = await ask("POST", "/v1/nodes", { id: 2, raft_address: "10.0.0.4:10080" });
 
-    for (const [method, path, body, detail] of cases) {
-      const answer = await ask(method, path, body);
-      assertEquals([answer.status, answer.body.code], [400, "bad_request"], path);
-      assertMatch(String(answer.body.detail), detail);
-      if (body === blockedPort) await assertWording(t, answer.body.detail);
+    assertProblem(response, 400, "bad_request");
+    assertMatch(String(response.body.detail), /^raft_address: /);
+    await assertWording(t, response.body.detail);
+  }));
+
+const MALFORMED_REQUESTS: readonly { what: string; call: string; body?: TestJson; field: RegExp }[] = [
+  { what: "missing fields", call: "POST /v1/nodes", body: {}, field: /id: .*raft_address: / },
+  { what: "an ID above 1000", call: "POST /v1/nodes", body: { ...ABSENT_NODE, id: 1001 }, field: /^id: / },
+  { what: "an unknown role", call: "POST /v1/nodes", body: { ...ABSENT_NODE, role: "boss" }, field: /^role: / },
+  { what: "an empty address", call: "POST /v1/nodes", body: { id: 2, raft_address: "" }, field: /^raft_address: / },
+  { what: "no port", call: "POST /v1/nodes", body: { id: 2, raft_address: "nowhere" }, field: /^raft_address: / },
+  { what: "an ID below 1", call: "DELETE /v1/nodes/0", field: /^id: / },
+  { what: "an ID that is no number", call: "DELETE /v1/nodes/x", field: /^id: / },
+  { what: "a flag that is no boolean", call: "DELETE /v1/nodes/2?force=maybe", field: /^force: / },
+  { what: "an ID that is no number", call: "GET /v1/nodes/x", field: /^id: / },
+  { what: "an ID in quotes", call: "POST /v1/transfer", body: { target: "2" }, field: /^target: / },
+  { what: "an unknown field", call: "POST /v1/transfer", body: { to: 2 }, field: /to/ },
+  { what: "an unknown field", call: "POST /v1/election", body: { id: 1 }, field: /id/ },
+  { what: "an unknown field", call: "POST /v1/snapshot", body: { now: true }, field: /now/ },
+];
+
+Deno.test("a malformed request is rejected with the name of the wrong field", (t) =>
+  withNode(async ({ ask }) => {
+    for (const { what, call, body, field } of MALFORMED_REQUESTS) {
+      await t.step(`${call} with ${what}`, async () => {
+        const [method = "", path = ""] = call.split(" ");
+
+        const response = await ask(method, path, body);
+
+        assertProblem(response, 400, "bad_request");
+        assertMatch(String(response.body.detail), field);
+      });
     }
   }));

@@ -1,10 +1,14 @@
-// Tests the preflight checks for replacing, stopping, tagging and removing a node.
-//
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. The protocol's
-// terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
-
-import { assertEquals } from "@std/assert";
-import { addConfig, type ClusterState, type MemberId, NO_TAGS } from "../../pg/cluster/mod.ts";
+/**
+ * Tests the preflight checks for replacing, stopping, tagging and removing a node.
+ *
+ * In `openState()`, node 1 is the primary, and nodes 2 and 3 are its standbys. In `sealingState()`, a failover has
+ * begun. In `grantedState()`, node 2 has been promoted, but accepts no clients until a standby streams from it. An
+ * epoch is one primary's term of office: node 1 has epoch 1, and node 2 epoch 2.
+ *
+ * @module
+ */
+import { assert, assertEquals } from "@std/assert";
+import { addConfig, type ClusterState, type DatabaseNode, type MemberId, NO_TAGS } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import {
   alive,
@@ -24,45 +28,94 @@ import { whyIrreplaceable, wouldStopWrites } from "./preflight.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const WINNER = { epoch: 2, open: false };
+/** A request to replace a node with an empty one, which discards its data (R34). */
+interface Replacement {
+  readonly name: string;
+  readonly state: ClusterState;
+  readonly node: MemberId;
+  /** The primary's latest report; null if it does not respond. */
+  readonly primary: AgentReport | null;
+}
 
-const REPLACEMENTS: readonly [
-  name: string,
-  state: ClusterState,
-  id: MemberId,
-  primary: AgentReport | null,
-  isRefused: boolean,
-][] = [
-  ["a standby of an open primary", openState(), 3, primaryReport(), false],
-  ["the primary, whatever it has reported", openState(), 1, primaryReport(), true],
-  ["a standby of a silent primary", openState(), 3, null, true],
-  ["a standby of a closed primary", openState(), 3, primaryReport({ open: false }), true],
-  ["a standby of a failing primary", openState(), 3, primaryReport({}, failed("system_error")), true],
-  ["a standby, by a report of another epoch", openState(), 3, primaryReport({ epoch: 7 }), true],
-  ["a member during an attempt", sealingState(), 3, primaryReport(), true],
-  ["a witness during an attempt", sealingState(), 4, null, false],
-  ["a member while the winner is about to open", grantedState(), 3, primaryReport(WINNER), true],
-  ["a member that the winner needs to open", grantedState(), 3, primaryReport({ ...WINNER, standbys: [] }), false],
-  ["a member that leaves", applyAccepted(openState(), { type: "leave", id: 3 }), 3, primaryReport(), true],
+const JUST_PROMOTED = { epoch: 2, open: false };
+
+const SAFE_REPLACEMENTS: readonly Replacement[] = [
+  { name: "a standby of a working primary", state: openState(), node: 3, primary: primaryReport() },
+  { name: "a witness, which has no data, during a failover", state: sealingState(), node: 4, primary: null },
+  {
+    name: "a standby that a new primary is waiting for",
+    state: grantedState(),
+    node: 3,
+    primary: primaryReport({ ...JUST_PROMOTED, standbys: [] }),
+  },
 ];
 
-for (const [name, state, id, latestReport, isRefused] of REPLACEMENTS) {
-  Deno.test(`an empty node ${isRefused ? "does not replace" : "replaces"} ${name} (R34)`, async (t) => {
-    const why = whyIrreplaceable(state, id, latestReport);
-    assertEquals(why !== null, isRefused);
+for (const { name, state, node, primary } of SAFE_REPLACEMENTS) {
+  Deno.test(`an empty node may replace ${name}`, () => {
+    const refusal = whyIrreplaceable(state, node, primary);
 
-    if (isRefused) await assertWording(t, why);
+    assertEquals(refusal, null);
+  });
+}
+
+// Only a working primary proves that the cluster has every commit without the node.
+const REFUSED_REPLACEMENTS: readonly Replacement[] = [
+  { name: "the primary", state: openState(), node: 1, primary: primaryReport() },
+  { name: "a standby of an unreachable primary", state: openState(), node: 3, primary: null },
+  {
+    name: "a standby of a primary that rejects connections",
+    state: openState(),
+    node: 3,
+    primary: primaryReport({ open: false }),
+  },
+  {
+    name: "a standby of a failing primary",
+    state: openState(),
+    node: 3,
+    primary: primaryReport({}, failed("system_error")),
+  },
+  {
+    name: "a standby if the primary's report is of another epoch",
+    state: openState(),
+    node: 3,
+    primary: primaryReport({ epoch: 7 }),
+  },
+  { name: "a standby during a failover", state: sealingState(), node: 3, primary: primaryReport() },
+  {
+    name: "a standby while a new primary is about to accept clients",
+    state: grantedState(),
+    node: 3,
+    primary: primaryReport(JUST_PROMOTED),
+  },
+  {
+    name: "a node that is being removed",
+    state: applyAccepted(openState(), { type: "leave", id: 3 }),
+    node: 3,
+    primary: primaryReport(),
+  },
+];
+
+for (const { name, state, node, primary } of REFUSED_REPLACEMENTS) {
+  Deno.test(`an empty node may not replace ${name}`, async (t) => {
+    const refusal = whyIrreplaceable(state, node, primary);
+
+    assert(refusal !== null);
+    await assertWording(t, refusal);
   });
 }
 
 const STOP = { stopped: true } as const;
-const NOSYNC = { tags: { ...NO_TAGS, nosync: true } };
+const REMOVE = { leaving: true };
+const TAG_NOSYNC = { tags: { ...NO_TAGS, nosync: true } };
+
+// Commits wait for one standby. In the default mode, quorum, the primary may go on alone if only two nodes count for
+// commits. In mode strict it never does, and in mode off it never waits.
 const THREE_NODES = openState();
 const STRICT = openState({ mode: "strict" });
 const PAIR = openState({ members: membersById(member(1), member(2)) });
-const CLONING = applyAccepted(THREE_NODES, { type: "task", id: 3, kind: "reinit", inPlace: false, atMs: 0 });
+const NODE_3_CLONES = applyAccepted(THREE_NODES, { type: "task", id: 3, kind: "reinit", inPlace: false, atMs: 0 });
 
-/** Nodes 1 and 2 are in one zone, and node 3 is in another. */
+/** A cluster that is to survive the loss of a zone. Nodes 1 and 2 are in one zone, and node 3 is in another. */
 function zoned(mode: "quorum" | "strict"): ClusterState {
   const members = membersById(member(1, { zone: "a" }), member(2, { zone: "a" }), member(3, { zone: "b" }));
   const cluster = {
@@ -82,36 +135,81 @@ function zoned(mode: "quorum" | "strict"): ClusterState {
   });
 }
 
-// Each row has the state, the nodes that are down, the node to change, the change, and whether writes stop.
-for (
-  const [name, state, dead, id, change, stops] of [
-    ["stopping one of two standbys", THREE_NODES, [], 2, STOP, false],
-    ["stopping the primary of two standbys", THREE_NODES, [], 1, STOP, false],
-    ["stopping the last live standby", THREE_NODES, [3], 2, STOP, true],
-    ["stopping the primary of the last live standby", THREE_NODES, [3], 1, STOP, true],
-    ["stopping a standby while the other is about to clone", CLONING, [], 2, STOP, true],
-    ["stopping a dead standby", THREE_NODES, [3], 3, STOP, false],
-    ["stopping one of two dead standbys", THREE_NODES, [2, 3], 2, STOP, false],
-    ["stopping the last live standby in mode off", openState({ mode: "off" }), [3], 2, STOP, false],
-    ["stopping the standby of a pair", PAIR, [], 2, STOP, false],
-    ["stopping the standby of a paused pair", { ...PAIR, paused: true }, [], 2, STOP, true],
-    ["stopping the standby of a strict pair", { ...PAIR, mode: "strict" }, [], 2, STOP, true],
-    ["stopping the other zone", zoned("quorum"), [], 3, STOP, false],
-    ["stopping the other zone in mode strict", zoned("strict"), [], 3, STOP, true],
-    ["nosync on the last live standby", THREE_NODES, [3], 2, NOSYNC, false],
-    ["nosync on the last live standby in mode strict", STRICT, [3], 2, NOSYNC, true],
-    ["removing the last live standby in mode strict", STRICT, [3], 2, { leaving: true }, true],
-    ["removing the dead standby in mode strict", STRICT, [3], 3, { leaving: true }, false],
-  ] as const
-) {
-  Deno.test(`${name} ${stops ? "stops" : "does not stop"} writes`, () => {
-    const observations = new Map([1, 2, 3].map((nodeId) => [
-      nodeId,
-      dead.some((id) => id === nodeId)
-        ? unheard("gone", 5000, report(nodeId))
-        : alive(nodeId === 1 ? primaryReport() : report(nodeId)),
-    ]));
+interface Change {
+  readonly name: string;
+  readonly state: ClusterState;
+  /** The nodes that are down already. */
+  readonly down?: readonly MemberId[];
+  readonly node: MemberId;
+  readonly change: Partial<DatabaseNode>;
+}
 
-    assertEquals(wouldStopWrites(state, observations, id, change), stops);
+function stopsWrites({ state, down = [], node, change }: Change): boolean {
+  const observations = new Map([[1, alive(primaryReport())], [2, alive(report(2))], [3, alive(report(3))]]);
+  const downForMs = 5000;
+  for (const id of down) observations.set(id, unheard("gone", downForMs, report(id)));
+  return wouldStopWrites(state, observations, node, change);
+}
+
+const HARMLESS_CHANGES: readonly Change[] = [
+  { name: "stopping one of two standbys", state: THREE_NODES, node: 2, change: STOP },
+  {
+    name: "stopping a primary with two standbys, which switches over first,",
+    state: THREE_NODES,
+    node: 1,
+    change: STOP,
+  },
+  { name: "stopping a standby that is down", state: THREE_NODES, down: [3], node: 3, change: STOP },
+  {
+    name: "stopping a standby when commits are blocked already",
+    state: THREE_NODES,
+    down: [2, 3],
+    node: 2,
+    change: STOP,
+  },
+  {
+    name: "stopping the last live standby in mode off",
+    state: openState({ mode: "off" }),
+    down: [3],
+    node: 2,
+    change: STOP,
+  },
+  { name: "stopping the standby of a pair", state: PAIR, node: 2, change: STOP },
+  { name: "stopping the other zone's only node", state: zoned("quorum"), node: 3, change: STOP },
+  { name: "tagging the last live standby nosync", state: THREE_NODES, down: [3], node: 2, change: TAG_NOSYNC },
+  { name: "removing a standby that is down in mode strict", state: STRICT, down: [3], node: 3, change: REMOVE },
+];
+
+for (const change of HARMLESS_CHANGES) {
+  Deno.test(`${change.name} does not stop writes`, () => {
+    assertEquals(stopsWrites(change), false);
+  });
+}
+
+const BLOCKING_CHANGES: readonly Change[] = [
+  { name: "stopping the last live standby of three nodes", state: THREE_NODES, down: [3], node: 2, change: STOP },
+  { name: "stopping a primary that has only one live standby", state: THREE_NODES, down: [3], node: 1, change: STOP },
+  { name: "stopping a standby while the other is about to be cloned", state: NODE_3_CLONES, node: 2, change: STOP },
+  {
+    name: "stopping the standby of a pair whose automation is paused",
+    state: { ...PAIR, paused: true },
+    node: 2,
+    change: STOP,
+  },
+  { name: "stopping the standby of a pair in mode strict", state: { ...PAIR, mode: "strict" }, node: 2, change: STOP },
+  { name: "stopping the other zone's only node in mode strict", state: zoned("strict"), node: 3, change: STOP },
+  {
+    name: "tagging the last live standby nosync in mode strict",
+    state: STRICT,
+    down: [3],
+    node: 2,
+    change: TAG_NOSYNC,
+  },
+  { name: "removing the last live standby in mode strict", state: STRICT, down: [3], node: 2, change: REMOVE },
+];
+
+for (const change of BLOCKING_CHANGES) {
+  Deno.test(`${change.name} stops writes`, () => {
+    assertEquals(stopsWrites(change), true);
   });
 }

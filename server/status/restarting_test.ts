@@ -1,9 +1,12 @@
-// Tests when a restart of one node, or of the whole cluster, is refused. Node 1 is the primary.
-//
-// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
-// been unreachable ("silent") for that long. `failover_timeout` is 5 s.
-
-import { assertEquals } from "@std/assert";
+/**
+ * Tests when a restart of one node, or a rolling restart of the whole cluster, is refused.
+ *
+ * By default, node 1 is the primary, nodes 2 and 3 stream from it, and all three vote in Raft. `alive(report)` is a
+ * node whose pgraft process responds with that report.
+ *
+ * @module
+ */
+import { assert, assertEquals } from "@std/assert";
 import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
 import { member, membersById, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
@@ -13,65 +16,78 @@ import { whyNotRestart } from "./service.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-interface Case {
+/** A request for a restart, and how the cluster differs from a healthy one. */
+interface Restart {
+  readonly name: string;
+  /** The node to restart; all of them by default. */
+  readonly node?: number;
   readonly state?: ClusterState;
   readonly seen?: Readonly<Record<number, Observation>>;
-  /** Voters that are not reached. */
-  readonly missing?: readonly number[];
-  readonly node?: number;
+  readonly unreachableVoter?: number;
 }
 
-function whyNot({ state, seen = {}, missing = [], node }: Case): string | null {
-  const all = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)), ...seen };
-  const voters = [1, 2, 3].map((id) => ({ id, isReached: !missing.includes(id) }));
-  const group = { hasLeader: missing.length < 2, voters, localId: 1 };
-  const { observations } = policyInput(all);
-  return whyNotRestart(
-    { state: state ?? openState(), observations, group, nameOf: (id) => `node ${id}` },
-    node ?? null,
-  );
+function refusalOf({ node, state = openState(), seen, unreachableVoter }: Restart): string | null {
+  const { observations } = policyInput({
+    1: alive(primaryReport()),
+    2: alive(report(2)),
+    3: alive(report(3)),
+    ...seen,
+  });
+  const voters = [1, 2, 3].map((id) => ({ id, isReached: id !== unreachableVoter }));
+  const group = { hasLeader: true, voters, localId: 1 };
+  return whyNotRestart({ state, observations, group, nameOf: (id) => `node ${id}` }, node ?? null);
 }
 
-const TASK = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
-
-const DONE = { ...TASK, outcome: { done: true, why: "" } };
-
-function withNode3(patch: Parameters<typeof member>[1]): ClusterState {
+function stateWithNode3(patch: Parameters<typeof member>[1]): ClusterState {
   return openState({ members: membersById(member(1), member(2), member(3, patch)) });
 }
 
-const cases: Array<[name: string, scenario: Case, isRefused: boolean]> = [
-  ["a healthy cluster", {}, false],
-  ["being the primary of a healthy cluster", { node: 1 }, false],
-  ["a group without PostgreSQL", { state: EMPTY_STATE }, false],
-  ["a clone on another node", { seen: { 3: alive(report(3, { state: "cloning" })) } }, true],
-  [
-    "a standby that still catches up",
-    { seen: { 1: alive(primaryReport({ absent: [{ id: 3, ms: 5000 }] })) }, node: 2 },
-    true,
-  ],
-  ["the node's own failure", { seen: { 3: alive(report(3, { state: "failed" })) }, node: 3 }, false],
-  ["a node that was stopped and left PostgreSQL running", { state: withNode3({ away: true }) }, true],
-  ["an agent that is down", { seen: { 3: unheard("gone", 500, report(3)) } }, true],
-  ["a missing voter", { missing: [3] }, true],
-  ["a missing voter and another node", { missing: [3], node: 2 }, true],
-  ["the missing voter itself", { missing: [3], node: 3 }, false],
-  ["a failover", { state: sealingState() }, true],
-  ["work on a member", { state: withNode3({ task: TASK }), node: 3 }, true],
-  ["work that is done", { state: withNode3({ task: DONE }) }, false],
-  ["a removal", { state: withNode3({ leaving: true }) }, true],
-  [
-    "a switchover",
-    { state: openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target: 2 } } }) },
-    true,
-  ],
+const RUNNING_TASK = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
+const FINISHED_TASK = { ...RUNNING_TASK, outcome: { done: true, why: "" } };
+const SWITCHING_OVER = openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target: 2 } } });
+/** The primary's report when node 3 has not streamed from it for 5 s. */
+const PRIMARY_WITHOUT_NODE_3 = primaryReport({ absent: [{ id: 3, ms: 5000 }] });
+/** Node 3, whose pgraft process exited 500 ms ago. */
+const NODE_3_EXITED = unheard("gone", 500, report(3));
+
+const ALLOWED: readonly Restart[] = [
+  { name: "a healthy cluster may restart" },
+  { name: "the primary of a healthy cluster may restart", node: 1 },
+  { name: "a cluster without PostgreSQL may restart", state: EMPTY_STATE },
+  { name: "a failed node may itself restart", node: 3, seen: { 3: alive(report(3, { state: "failed" })) } },
+  { name: "an unreachable voter may itself restart", node: 3, unreachableVoter: 3 },
+  { name: "a cluster may restart once a node's task has finished", state: stateWithNode3({ task: FINISHED_TASK }) },
 ];
 
-for (const [name, scenario, isRefused] of cases) {
-  Deno.test(`${name} ${isRefused ? "is a" : "is no"} reason against a restart`, async (t) => {
-    const why = whyNot(scenario);
-    assertEquals(why !== null, isRefused);
+for (const restart of ALLOWED) {
+  Deno.test(restart.name, () => {
+    const refusal = refusalOf(restart);
 
-    if (isRefused) await assertWording(t, why);
+    assertEquals(refusal, null);
+  });
+}
+
+const REFUSED: readonly Restart[] = [
+  { name: "a cluster may not restart while a node is cloned", seen: { 3: alive(report(3, { state: "cloning" })) } },
+  { name: "a standby may not restart while the other is behind", node: 2, seen: { 1: alive(PRIMARY_WITHOUT_NODE_3) } },
+  {
+    name: "a cluster may not restart while pgraft is stopped on a node whose PostgreSQL runs",
+    state: stateWithNode3({ away: true }),
+  },
+  { name: "a cluster may not restart while pgraft is down on a node", seen: { 3: NODE_3_EXITED } },
+  { name: "a cluster may not restart while a voter is unreachable", unreachableVoter: 3 },
+  { name: "a node may not restart while another voter is unreachable", node: 2, unreachableVoter: 3 },
+  { name: "a cluster may not restart during a failover", state: sealingState() },
+  { name: "a cluster may not restart during a switchover", state: SWITCHING_OVER },
+  { name: "a node may not restart while it runs a task", node: 3, state: stateWithNode3({ task: RUNNING_TASK }) },
+  { name: "a cluster may not restart while a node is being removed", state: stateWithNode3({ leaving: true }) },
+];
+
+for (const restart of REFUSED) {
+  Deno.test(restart.name, async (t) => {
+    const refusal = refusalOf(restart);
+
+    assert(refusal !== null);
+    await assertWording(t, refusal);
   });
 }

@@ -1,24 +1,17 @@
-// Tests the verdict on whether a cluster is writable, and how many more nodes may fail (`spare_nodes`).
-//
-// In the fixtures, node 1 is the primary of epoch 1 with standbys 2 and 3, and node 2 wins epoch 2. `copy(id)`
-// identifies a node's data directory (incarnation 10 * id by default), and `rule(standbys, k)` is a sync rule.
-// `alive(report)` is a node whose agent reports, and `unheard(kind, ms)` one whose process has exited ("gone") or has
-// been unreachable ("silent") for that long. `failover_timeout` is 5 s. The protocol's terms (epoch, seal, grant,
-// barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
-
+/**
+ * Tests the verdict on whether a cluster is writable, and how many more nodes may fail (`spare_nodes`).
+ *
+ * In `openState()`, node 1 is the primary, and its commits wait for one of the standbys 2 and 3. An epoch is one
+ * primary's term of office; this is epoch 1. `alive(report)` is a node whose pgraft process responds with that report,
+ * and `report(id)` is that of a streaming standby at LSN 100. A report's `connectedMs` says how long ago the node last
+ * connected to each other node's PostgreSQL. `failover_timeout` is 5 s.
+ *
+ * @module
+ */
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
+import { type ClusterState, EMPTY_STATE, type SyncRule } from "../../pg/cluster/mod.ts";
 import { decide } from "../../pg/policy/decide.ts";
-import {
-  type AgentReport,
-  findPrimaryLinkFault,
-  type GroupView,
-  type Observation,
-  remedyFor,
-  reportOf,
-  type StandbyView,
-  whyUnconfirmed,
-} from "../../pg/policy/mod.ts";
+import { type GroupView, type Observation, reportOf, type StandbyView } from "../../pg/policy/mod.ts";
 import {
   copy,
   grantedState,
@@ -44,345 +37,395 @@ import { describeService, whyNotRestart } from "./service.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-/** A group of nodes 1 to `size`, of which the missing ones are not reached. */
-function group(size: number, missing: readonly number[] = []): GroupView {
-  const ids = Array.from({ length: size }, (_, at) => at + 1);
-  const voters = ids.map((id) => ({ id, isReached: !missing.includes(id) }));
-  const hasLeader = missing.length < size / 2;
-  return { hasLeader, voters, localId: 1 };
+type Evidence = Parameters<typeof describeService>[0];
+type Seen = Readonly<Record<number, Observation>>;
+
+const HEALTHY = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)) };
+/** A node whose pgraft process exited 50 ms ago, too recently for a failover. */
+const JUST_EXITED = unheard("gone", 50);
+
+/** Node 1's view of a Raft group whose voters are the nodes 1 to `size`. */
+function raftGroup({ size = 3, unreachable = [] as readonly number[] } = {}): GroupView {
+  const voters = Array.from({ length: size }, (_, index) => index + 1)
+    .map((id) => ({ id, isReached: !unreachable.includes(id) }));
+  return { hasLeader: unreachable.length < size / 2, voters, localId: 1 };
 }
 
+/** The rules for synchronous replication under which commits wait for `count` of these standbys. */
+function commitsWaitFor({ count, of }: { count: number; of: readonly number[] }): SyncRule[] {
+  return [rule(of, count)];
+}
+
+/** The primary's list of the standbys that stream from it. */
 function streaming(...ids: readonly number[]): StandbyView[] {
   return ids.map((id) => ({ copy: copy(id), streaming: true, flushLsn: 100 }));
 }
 
-const HEALTHY = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)) };
+/** How a cluster differs from a healthy one of three nodes. */
+interface Situation {
+  readonly state?: ClusterState;
+  readonly seen?: Seen;
+  readonly group?: GroupView;
+}
 
-function serviceOf(
-  state: ClusterState,
-  seen: Readonly<Record<number, Observation>> = HEALTHY,
-  view: GroupView = group(3),
-): ServiceJson & { readonly hint: string | null } {
-  const evidence = {
-    state,
-    observations: policyInput(seen).observations,
-    group: view,
-    nameOf: (id: number) => `node ${id}`,
-  };
+function evidenceOf({ state = openState(), seen = HEALTHY, group = raftGroup() }: Situation): Evidence {
+  return { state, observations: policyInput(seen).observations, group, nameOf: (id) => `node ${id}` };
+}
+
+/** The verdict, and the hint that the operator gets with it. */
+function verdictOn(situation: Situation): ServiceJson & { readonly hint: string | null } {
+  const evidence = evidenceOf(situation);
   return { ...describeService(evidence), hint: availabilityHint(evidence) };
 }
 
-/** The verdict on a cluster of five in which only the primary and these standbys are up. */
-function fiveNodes(...aliveIds: readonly number[]): ServiceJson {
-  const ids = [1, 2, 3, 4, 5];
-  const state = openState({ members: membersById(...ids.map((id) => member(id))), rules: [rule([2, 3, 4, 5], 2)] });
-  const seen = {
-    1: alive(primaryReport({ standbys: streaming(...aliveIds) })),
-    ...Object.fromEntries(aliveIds.map((id) => [id, alive(report(id))])),
-  };
-  const missing = ids.filter((id) => id !== 1 && !aliveIds.includes(id));
-  return serviceOf(state, seen, group(5, missing));
+/** The command that the leader would propose for a cluster in `openState()`, if any. */
+function decisionOn(seen: Seen): ReturnType<typeof decide>["command"] {
+  return decide(openState(), policyInput(seen)).command;
 }
 
-Deno.test("a healthy cluster is writable, and reports how many nodes may fail", async (t) => {
-  const service = serviceOf(openState());
-  assertEquals([service.code, service.spare_nodes], ["writable", 1]);
-  await assertWording(t, service.text);
-  assertEquals(fiveNodes(2, 3, 4, 5).spare_nodes, 2);
-  assertEquals(fiveNodes(2, 3, 4).spare_nodes, 1);
-  assertEquals(fiveNodes(2, 3).spare_nodes, 0);
+// Whether clients can write
+
+Deno.test("a healthy cluster of three nodes is writable with one spare node", async (t) => {
+  const verdict = verdictOn({});
+
+  assertEquals(verdict.code, "writable");
+  assertEquals(verdict.spare_nodes, 1);
+  await assertWording(t, verdict.text);
 });
 
-Deno.test("a lost quorum is reported with the missing nodes", async (t) => {
-  const service = serviceOf(openState(), HEALTHY, group(3, [2, 3]));
-  assertEquals([service.code, service.writable], ["no_quorum", false]);
-  await assertWording(t, service.text);
+Deno.test("a lost quorum is reported with the unreachable nodes", async (t) => {
+  const verdict = verdictOn({ group: raftGroup({ unreachable: [2, 3] }) });
+
+  assertEquals(verdict.code, "no_quorum");
+  assertEquals(verdict.writable, false);
+  await assertWording(t, verdict.text);
 });
 
-Deno.test("during an election the state is unknown, and no quorum is missing", async (t) => {
-  const view = { ...group(3, [1]), hasLeader: false };
-  const service = serviceOf(openState(), HEALTHY, view);
+Deno.test("a leader election is not reported as a lost quorum", async (t) => {
+  const verdict = verdictOn({ group: { ...raftGroup({ unreachable: [1] }), hasLeader: false } });
 
-  assertEquals(service.code, "no_leader");
-  await assertWording(t, service.text);
+  assertEquals(verdict.code, "no_leader");
+  await assertWording(t, verdict.text);
 });
 
-Deno.test("without an open primary nothing is called writable", () => {
-  const closed = { 1: alive(primaryReport({ open: false })) };
-  const cases: readonly [ServiceJson, string][] = [
-    [serviceOf(EMPTY_STATE), "no_database"],
-    [serviceOf(sealingState()), "no_primary"],
-    [serviceOf(grantedState()), "no_primary"],
-    [serviceOf(openState(), closed), "no_primary"],
-    [serviceOf(openState(), { 1: unheard("gone", 50) }), "primary_unresponsive"],
-    [
-      serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport(), { sinceCommitMs: 3000 }) }),
-      "primary_unresponsive",
-    ],
-    [serviceOf(openState(), { 1: alive(report(1)) }), "primary_unresponsive"],
-  ];
+const OUTAGES: readonly (Situation & { name: string; code: ServiceJson["code"] })[] = [
+  { name: "before it has a database", state: EMPTY_STATE, code: "no_database" },
+  { name: "while a failover selects the next primary", state: sealingState(), code: "no_primary" },
+  { name: "while the selected node is being promoted", state: grantedState(), code: "no_primary" },
+  {
+    name: "if its primary rejects connections",
+    seen: { 1: alive(primaryReport({ open: false })) },
+    code: "no_primary",
+  },
+  { name: "if pgraft has exited on its primary", seen: { 1: JUST_EXITED }, code: "primary_unresponsive" },
+  {
+    name: "if no commit has succeeded for 3 s",
+    seen: { ...HEALTHY, 1: alive(primaryReport(), { sinceCommitMs: 3000 }) },
+    code: "primary_unresponsive",
+  },
+  { name: "if its primary reports as a standby", seen: { 1: alive(report(1)) }, code: "primary_unresponsive" },
+  {
+    name: "if its primary's report is of an earlier epoch",
+    seen: { ...HEALTHY, 1: alive(primaryReport({ epoch: 0 })) },
+    code: "primary_unresponsive",
+  },
+  {
+    name: "if no standby can confirm a commit",
+    seen: { 1: alive(primaryReport({ standbys: [] })) },
+    code: "commits_blocked",
+  },
+];
 
-  for (const [{ code, writable }, expected] of cases) {
-    assertEquals([code, writable], [expected, false]);
-  }
-});
+for (const { name, code, ...situation } of OUTAGES) {
+  Deno.test(`a cluster is not writable ${name}`, () => {
+    const verdict = verdictOn(situation);
 
-Deno.test("commits that no standby can confirm are said to wait", () => {
-  const seen = { 1: alive(primaryReport({ standbys: [] })) };
-  const service = serviceOf(openState(), seen);
-
-  assertEquals([service.code, service.writable], ["commits_blocked", false]);
-});
-
-Deno.test("a survivor that commits alone is writable and unprotected", async (t) => {
-  const state = openState({ rules: [rule([], 0)] });
-  const seen = { 1: alive(primaryReport({ standbys: [] })) };
-  const service = serviceOf(state, seen, group(3, [2]));
-
-  assertEquals([service.code, service.writable], ["not_fault_tolerant", true]);
-  await assertWording(t, service.text);
-});
-
-Deno.test("two database nodes and a witness survive the loss of a standby in quorum mode, but not in strict mode", () => {
-  const members = membersById(member(1), member(2));
-  const rules = [rule([2], 1)];
-  const seen = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: HEALTHY[2] };
-  const spare = (mode: "quorum" | "strict"): number => serviceOf(openState({ members, rules, mode }), seen).spare_nodes;
-
-  assertEquals([spare("quorum"), spare("strict")], [1, 0]);
-});
-
-Deno.test("a primary where no client can log in is not writable, and no failure", () => {
-  const loginsRefused = `the rule "office" is wrong`;
-  const refusing = alive(primaryReport({}, { loginsRefused }));
-  const service = serviceOf(openState(), { ...HEALTHY, 1: refusing });
-
-  assertEquals([service.code, service.writable], ["logins_refused", false]);
-  assertStringIncludes(service.text, loginsRefused);
-  assertStringIncludes(service.hint ?? "", "ctl config set");
-
-  const { command } = decide(openState(), policyInput({ ...HEALTHY, 1: refusing }));
-  assertEquals(command, decide(openState(), policyInput(HEALTHY)).command);
-});
-
-Deno.test("a standby that claims to stream is flagged if the primary gets no confirmations from it", () => {
-  const standby = (id: number, upstream: number, silentMs = 5000): Observation =>
-    alive(
-      report(id, { following: { epoch: 1, upstream, streaming: true, silentMs, refused: false, unreachedMs: 0 } }),
-    );
-  const seen = (ms: number, upstream: number): Record<number, Observation> => ({
-    1: alive(primaryReport({ standbys: [], absent: [{ id: 2, ms }, { id: 3, ms }] })),
-    2: standby(2, 1),
-    3: standby(3, upstream),
+    assertEquals(verdict.code, code);
+    assertEquals(verdict.writable, false);
   });
-  const cases = [
-    ["its WAL receiver is frozen", seen(5000, 1), true],
-    ["it has just connected", seen(100, 1), false],
-    ["it streams from another standby", seen(5000, 2), false],
-    [
-      "it gets nothing of what that standby has",
-      { ...seen(5000, 2), 2: alive(report(2, { position: { epoch: 1, lsn: 200 } })) },
-      true,
-    ],
-    ["the primary's report is old", { ...seen(5000, 1), 1: unheard("gone", 50) }, false],
-  ] as const;
+}
 
-  for (const [name, all, expected] of cases) {
-    assertEquals(whyUnconfirmed(policyInput(all).observations, 3) !== null, expected, name);
-  }
+const LOGINS_REFUSED = `the rule "office" is wrong`;
+const REFUSING_LOGINS = { ...HEALTHY, 1: alive({ ...primaryReport(), loginsRefused: LOGINS_REFUSED }) };
 
-  assertEquals(whyUnconfirmed(policyInput({ ...seen(5000, 1), 3: standby(3, 1, 20) }).observations, 3), "catches_up");
+Deno.test("a primary where no client can log in is reported as not writable, with the cause", () => {
+  const verdict = verdictOn({ seen: REFUSING_LOGINS });
+
+  assertEquals(verdict.code, "logins_refused");
+  assertEquals(verdict.writable, false);
+  assertStringIncludes(verdict.text, LOGINS_REFUSED);
+  assertStringIncludes(verdict.hint ?? "", "ctl config set");
 });
 
-Deno.test("a cluster is not fault tolerant while no standby may be promoted", async (t) => {
-  const members = membersById(
-    member(1),
-    { ...member(2), maintenance: true },
-    { ...member(3), tags: { ...member(3).tags, nofailover: true } },
-  );
-  const { spare_nodes: spareNodes, hint } = serviceOf(openState({ members }));
+Deno.test("a primary where no client can log in causes no failover", () => {
+  const decision = decisionOn(REFUSING_LOGINS);
 
-  assertEquals(spareNodes, 0);
-  await assertWording(t, hint);
+  assertEquals(decision, decisionOn(HEALTHY));
 });
 
-Deno.test("three database nodes of which one is being cloned survive no further loss", () => {
-  const seen = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: HEALTHY[2] };
-  assertEquals(serviceOf(openState({ rules: [rule([2], 1)] }), seen).spare_nodes, 0);
-});
-
-Deno.test("survival is unknown while a connection between the standbys is missing or old", () => {
-  const cases = [
-    ["it is recent", alive(report(3, { connectedMs: { 2: 4000 } })), "writable"],
-    ["there is none", alive(report(3, { connectedMs: {} })), "fault_tolerance_unknown"],
-    ["it is old", alive(report(3, { connectedMs: { 2: 5000 } })), "fault_tolerance_unknown"],
-    [
-      "its report has aged",
-      alive(report(3, { connectedMs: { 2: 4000 } }), { silentMs: 900 }),
-      "fault_tolerance_unknown",
-    ],
-    ["it keeps failing", alive(report(3, { connectedMs: {}, unreachable: [2] })), "not_fault_tolerant"],
-  ] as const;
-
-  for (const [name, third, expected] of cases) {
-    const { code, spare_nodes: spareNodes } = serviceOf(openState(), { ...HEALTHY, 3: third });
-    assertEquals([code, spareNodes], [expected, expected === "writable" ? 1 : 0], name);
-  }
-});
-
-Deno.test("a standby that may not win does not hinder one that may, and can take WAL from it", () => {
-  const members = membersById(member(1), member(2), { ...member(3), maintenance: true });
-  assertEquals(serviceOf(openState({ members })).spare_nodes, 1);
-
-  const lacksSource = { ...HEALTHY, 2: alive(report(2, { connectedMs: {} })) };
-  assertEquals(serviceOf(openState({ members }), lacksSource).code, "fault_tolerance_unknown");
-});
-
-Deno.test("a second site does not lessen what the first survives", () => {
-  const members = membersById(member(1), member(2), member(3), member(4, { site: "far", isRemote: true }));
-  const near = (id: number, other: number): Observation => alive(report(id, { connectedMs: { [other]: 0 } }));
-  const seen = { ...HEALTHY, 2: near(2, 3), 3: near(3, 2), 4: alive(report(4, { connectedMs: {} })) };
-
-  assertEquals(serviceOf(openState({ members }), seen).spare_nodes, 1);
-});
-
-Deno.test("a report of an earlier epoch is no evidence that clients can write", () => {
-  assertEquals(
-    serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport({ epoch: 0 })) }).code,
-    "primary_unresponsive",
-  );
-});
-
-Deno.test("a loss is not survived if the primary that is left does not reach the witness", async (t) => {
-  const state = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
-  const primary = (unreachedNodes: number[]): Observation =>
-    alive(primaryReport({ standbys: streaming(2) }, { unreachedNodes }));
-  const cases = [
-    ["node 2", { 1: primary([]), 2: alive(report(2, { unreachedNodes: [3] })) }],
-    ["node 1", { 1: primary([3]), 2: HEALTHY[2] }],
-  ] as const;
-  const hints: Record<string, string | null> = {};
-
-  for (const [name, seen] of cases) {
-    const { code, spare_nodes: spareNodes, hint } = serviceOf(state, seen);
-    assertEquals([code, spareNodes], ["not_fault_tolerant", 0], name);
-
-    hints[name] = hint;
-  }
-
-  await assertWording(t, hints);
-});
-
-Deno.test("a voter that can't write its Raft log is not counted on for a majority", async (t) => {
-  const voters = group(3).voters.map((voter) => ({ ...voter, isDiskFull: voter.id === 3 }));
-  const view = { ...group(3), voters };
-  const { code, spare_nodes: spareNodes, hint } = serviceOf(openState(), HEALTHY, view);
-
-  assertEquals([code, spareNodes], ["not_fault_tolerant", 0]);
-  await assertWording(t, hint);
-
-  const { observations } = policyInput(HEALTHY);
-  const mayRestart = (id: number): boolean =>
-    whyNotRestart({ state: openState(), observations, group: view, nameOf: String }, id) === null;
-
-  assertEquals([2, 3].map(mayRestart), [false, true]);
-});
-
-Deno.test("an expired certificate withdraws the claim of fault tolerance, and blocks a restart", async (t) => {
-  const { observations } = policyInput(HEALTHY);
-  const evidence = { state: openState(), observations, group: group(3), nameOf: String, expiredMember: 2 };
-  const { spare_nodes: spareNodes, text } = describeService(evidence);
-
-  assertEquals(spareNodes, 0);
-
-  const restartRefusal = whyNotRestart(evidence, 3);
-  assert(restartRefusal !== null);
-  await assertWording(t, { text, restartRefusal });
-});
-
-Deno.test("a cloning node adds fault tolerance only as a voter for two database nodes in quorum mode (R6)", () => {
-  const seen = {
-    1: alive(primaryReport({ standbys: streaming(2) })),
-    2: alive(report(2)),
-    3: alive(report(3, { state: "cloning" })),
-  };
-  const spareNodes = (counted: boolean, mode: ClusterState["mode"]): ServiceJson["spare_nodes"] => {
-    const members = membersById(member(1), member(2), { ...member(3), counted });
-    return serviceOf(openState({ members, mode, rules: [rule([2], 1)] }), seen).spare_nodes;
-  };
-
-  assertEquals(spareNodes(false, "quorum"), 1);
-  assertEquals(spareNodes(false, "strict"), 0);
-  assertEquals(spareNodes(true, "quorum"), 0);
-});
-
-Deno.test("failing new connections to the primary are reported on every node, and as an outage on those affected", async (t) => {
-  const seen = { ...HEALTHY, 2: alive(report(2, { unreachablePrimary: 1 })) };
-  const services = [1, 2, 3].map((localId) => serviceOf(openState(), seen, { ...group(3), localId }));
-
-  assertEquals(services.map(({ code }) => code), Array(3).fill("connections_failing"));
-  assertEquals(services.map(({ writable }) => writable), [true, false, true]);
-  await assertWording(t, services.map(({ text }) => text));
-});
-
-Deno.test("failed pings are not reported for an earlier primary, or while failure detection is running", () => {
-  const blocked = (epoch: number): Record<number, Observation> => ({
-    2: alive(report(2, { unreachablePrimary: epoch })),
-    3: alive(report(3, { unreachablePrimary: epoch })),
-  });
-  const cases = [
-    ["the pings fail", { ...HEALTHY, ...blocked(1) }, [2, 3]],
-    ["they failed in another epoch", { ...HEALTHY, ...blocked(0) }, undefined],
-    ["the postmaster hangs", { 1: alive(primaryReport({ isStalled: true })), ...blocked(1) }, undefined],
-    ["the streams are cut too", { 1: alive(primaryReport({ standbys: [] })), ...blocked(1) }, undefined],
-    ["the machine is lost", { 1: unheard("silent", 3000), ...blocked(1) }, undefined],
-  ] as const;
-
-  for (const [name, seen, expected] of cases) {
-    assertEquals<unknown>(findPrimaryLinkFault(openState(), policyInput(seen).observations)?.from, expected, name);
-  }
-});
-
-Deno.test("the checks of the primary from outside neither cause nor prevent a failover (R51)", () => {
-  const checks = { unreachablePrimary: 1 };
-  const stream = { epoch: 1, upstream: 1, streaming: false, silentMs: 6000, refused: false, unreachedMs: 6000 };
-  const commandOf = (primary: Observation, patch: Partial<AgentReport>): string | undefined => {
-    const seen = { 1: primary, 2: alive(report(2, patch)), 3: alive(report(3, patch)) };
-    return decide(openState(), policyInput(seen)).command?.type;
-  };
-
-  assertEquals(commandOf(HEALTHY[1], checks), undefined);
-  // The default report has a recent successful ping of the primary.
-  assertEquals(commandOf(unheard("silent", 6000), { following: stream }), "attempt");
-});
+/** A primary whose test commits succeed, with the report that it would derive from this much free disk space. */
+function primaryWithFreeBytes(freeBytes: number): Observation {
+  const view = primaryTestView({ server: primaryServer({ standbys: streaming(2, 3) }) });
+  const derived = reportOf(openState(), { ...view, health: { ...view.health, freeBytes } });
+  return alive({ ...derived, boot: "b", sequence: 1 });
+}
 
 Deno.test("a primary whose disk is full is not writable, although its test commits succeed", () => {
-  const serviceAt = (freeBytes: number): ServiceJson => {
-    const view = primaryTestView({ server: primaryServer({ standbys: streaming(2, 3) }) });
-    const primary = reportOf(openState(), { ...view, health: { ...view.health, freeBytes } });
-    return serviceOf(openState(), { ...HEALTHY, 1: alive({ ...primary, boot: "b", sequence: 1 }) });
+  const verdict = verdictOn({ seen: { ...HEALTHY, 1: primaryWithFreeBytes(0) } });
+
+  assertEquals(verdict.code, "disk_full");
+  assertEquals(verdict.writable, false);
+});
+
+Deno.test("a primary with 2 MB of free disk space is still writable", () => {
+  const verdict = verdictOn({ seen: { ...HEALTHY, 1: primaryWithFreeBytes(2 * 1024 * 1024) } });
+
+  assertEquals(verdict.writable, true);
+});
+
+// How many nodes may fail
+
+/** A cluster of five in which only the primary and these standbys are up. */
+function fiveNodes({ liveStandbys }: { liveStandbys: readonly number[] }): Situation {
+  const standbys = [2, 3, 4, 5];
+  const members = membersById(member(1), ...standbys.map((id) => member(id)));
+  return {
+    state: openState({ members, rules: commitsWaitFor({ count: 2, of: standbys }) }),
+    seen: {
+      1: alive(primaryReport({ standbys: streaming(...liveStandbys) })),
+      ...Object.fromEntries(liveStandbys.map((id) => [id, alive(report(id))])),
+    },
+    group: raftGroup({ size: 5, unreachable: standbys.filter((id) => !liveStandbys.includes(id)) }),
+  };
+}
+
+Deno.test("a cluster of five has two spare nodes, less those that are down", () => {
+  assertEquals(verdictOn(fiveNodes({ liveStandbys: [2, 3, 4, 5] })).spare_nodes, 2);
+  assertEquals(verdictOn(fiveNodes({ liveStandbys: [2, 3, 4] })).spare_nodes, 1);
+  assertEquals(verdictOn(fiveNodes({ liveStandbys: [2, 3] })).spare_nodes, 0);
+});
+
+Deno.test("a primary that commits alone is writable, but not fault tolerant", async (t) => {
+  const verdict = verdictOn({
+    state: openState({ rules: commitsWaitFor({ count: 0, of: [] }) }),
+    seen: { 1: alive(primaryReport({ standbys: [] })) },
+    group: raftGroup({ unreachable: [2] }),
+  });
+
+  assertEquals(verdict.code, "not_fault_tolerant");
+  assertEquals(verdict.writable, true);
+  await assertWording(t, verdict.text);
+});
+
+/** Two database nodes. The third voter is a witness, which has no PostgreSQL. */
+const PAIR = openState({ members: membersById(member(1), member(2)), rules: commitsWaitFor({ count: 1, of: [2] }) });
+const PRIMARY_OF_NODE_2 = primaryReport({ standbys: streaming(2) });
+const ONLY_NODE_2_STREAMS = { 1: alive(PRIMARY_OF_NODE_2), 2: alive(report(2)) };
+
+Deno.test("a pair with a witness has a spare node in mode quorum, where the primary may commit alone", () => {
+  const verdict = verdictOn({ state: { ...PAIR, mode: "quorum" }, seen: ONLY_NODE_2_STREAMS });
+
+  assertEquals(verdict.spare_nodes, 1);
+});
+
+Deno.test("a pair with a witness has no spare node in mode strict, where commits always need a standby", () => {
+  const verdict = verdictOn({ state: { ...PAIR, mode: "strict" }, seen: ONLY_NODE_2_STREAMS });
+
+  assertEquals(verdict.spare_nodes, 0);
+});
+
+const CUT_OFF_FROM_WITNESS = {
+  standby: { ...ONLY_NODE_2_STREAMS, 2: alive(report(2, { unreachedNodes: [3] })) },
+  primary: { ...ONLY_NODE_2_STREAMS, 1: alive({ ...PRIMARY_OF_NODE_2, unreachedNodes: [3] }) },
+};
+
+for (const [role, seen] of Object.entries(CUT_OFF_FROM_WITNESS)) {
+  Deno.test(`a pair is not fault tolerant if its ${role} cannot reach the witness`, async (t) => {
+    const verdict = verdictOn({ state: PAIR, seen });
+
+    assertEquals(verdict.code, "not_fault_tolerant");
+    assertEquals(verdict.spare_nodes, 0);
+    await assertWording(t, verdict.hint);
+  });
+}
+
+Deno.test("three database nodes have no spare node while only one standby streams", () => {
+  const state = openState({ rules: commitsWaitFor({ count: 1, of: [2] }) });
+
+  const verdict = verdictOn({ state, seen: ONLY_NODE_2_STREAMS });
+
+  assertEquals(verdict.spare_nodes, 0);
+});
+
+/** Node 3 is being cloned. A node is `counted` for commits once it has caught up for the first time (R6). */
+function cloningNode3({ counted, mode }: { counted: boolean; mode: ClusterState["mode"] }): Situation {
+  return {
+    state: { ...PAIR, mode, members: membersById(member(1), member(2), member(3, { counted })) },
+    seen: { ...ONLY_NODE_2_STREAMS, 3: alive(report(3, { state: "cloning" })) },
+  };
+}
+
+Deno.test("a new node that is being cloned serves a pair as a witness in mode quorum", () => {
+  const verdict = verdictOn(cloningNode3({ counted: false, mode: "quorum" }));
+
+  assertEquals(verdict.spare_nodes, 1);
+});
+
+Deno.test("a new node that is being cloned gives a pair no spare node in mode strict", () => {
+  const verdict = verdictOn(cloningNode3({ counted: false, mode: "strict" }));
+
+  assertEquals(verdict.spare_nodes, 0);
+});
+
+Deno.test("three database nodes have no spare node while one is cloned again", () => {
+  const verdict = verdictOn(cloningNode3({ counted: true, mode: "quorum" }));
+
+  assertEquals(verdict.spare_nodes, 0);
+});
+
+Deno.test("a cluster has no spare node while no standby may be promoted", async (t) => {
+  const members = membersById(member(1), member(2, { maintenance: true }), member(3, { tags: { nofailover: true } }));
+
+  const verdict = verdictOn({ state: openState({ members }) });
+
+  assertEquals(verdict.spare_nodes, 0);
+  await assertWording(t, verdict.hint);
+});
+
+// In a failover, the next primary may have to fetch WAL from the other standby, so it must be able to connect to it.
+const STANDBY_LINKS = [
+  {
+    name: "a cluster is fault tolerant if its standbys have connected to each other within 5 s",
+    node3: alive(report(3, { connectedMs: { 2: 4000 } })),
+    code: "writable",
+    spareNodes: 1,
+  },
+  {
+    name: "fault tolerance is unknown if a standby has not connected to the other yet",
+    node3: alive(report(3, { connectedMs: {} })),
+    code: "fault_tolerance_unknown",
+    spareNodes: 0,
+  },
+  {
+    name: "fault tolerance is unknown if a standby last connected to the other 5 s ago",
+    node3: alive(report(3, { connectedMs: { 2: 5000 } })),
+    code: "fault_tolerance_unknown",
+    spareNodes: 0,
+  },
+  {
+    name: "the age of a report adds to that of the connection between the standbys",
+    node3: alive(report(3, { connectedMs: { 2: 4000 } }), { silentMs: 900 }),
+    code: "fault_tolerance_unknown",
+    spareNodes: 0,
+  },
+  {
+    name: "a cluster is not fault tolerant if a standby keeps failing to connect to the other",
+    node3: alive(report(3, { connectedMs: {}, unreachable: [2] })),
+    code: "not_fault_tolerant",
+    spareNodes: 0,
+  },
+];
+
+for (const { name, node3, code, spareNodes } of STANDBY_LINKS) {
+  Deno.test(name, () => {
+    const verdict = verdictOn({ seen: { ...HEALTHY, 3: node3 } });
+
+    assertEquals(verdict.code, code);
+    assertEquals(verdict.spare_nodes, spareNodes);
+  });
+}
+
+const NODE_3_IN_MAINTENANCE = openState({
+  members: membersById(member(1), member(2), member(3, { maintenance: true })),
+});
+
+Deno.test("one standby that may be promoted is enough for a spare node", () => {
+  const verdict = verdictOn({ state: NODE_3_IN_MAINTENANCE });
+
+  assertEquals(verdict.spare_nodes, 1);
+});
+
+Deno.test("fault tolerance is unknown until the only promotable standby has connected to the other", () => {
+  const seen = { ...HEALTHY, 2: alive(report(2, { connectedMs: {} })) };
+
+  const verdict = verdictOn({ state: NODE_3_IN_MAINTENANCE, seen });
+
+  assertEquals(verdict.code, "fault_tolerance_unknown");
+});
+
+Deno.test("a spare node needs no connections to or from a standby in another site", () => {
+  const members = membersById(member(1), member(2), member(3), member(4, { site: "far", isRemote: true }));
+  const seen = {
+    ...HEALTHY,
+    2: alive(report(2, { connectedMs: { 3: 0 } })),
+    3: alive(report(3, { connectedMs: { 2: 0 } })),
+    4: alive(report(4, { connectedMs: {} })),
   };
 
-  assertEquals([serviceAt(0).code, serviceAt(0).writable], ["disk_full", false]);
-  assertEquals(serviceAt(2 ** 21).writable, true);
+  const verdict = verdictOn({ state: openState({ members }), seen });
+
+  assertEquals(verdict.spare_nodes, 1);
 });
 
-Deno.test("moving the primary is advised only if the fault may be its own, and a standby is reachable", () => {
-  const failing = (connectedMs: Record<number, number>, unreachable: number[] = []): Partial<AgentReport> => (
-    { unreachablePrimary: 1, connectedMs, unreachable }
-  );
-  const cases = [
-    ["no standby connects", failing({ 3: 0 }), failing({ 2: 0 }), "move_primary"],
-    ["one standby is shut out", failing({ 3: 0 }), {}, "move_primary"],
-    ["one standby reaches nobody", failing({}), {}, "fix_other_nodes"],
-    ["every host drops new connections", failing({}, [3]), failing({}, [2]), "no_successor"],
-  ] as const;
+/** Node 3 cannot write its Raft log, and so cannot vote. */
+const NODE_3_DISK_FULL: Situation = {
+  group: { ...raftGroup(), voters: raftGroup().voters.map((voter) => ({ ...voter, isDiskFull: voter.id === 3 })) },
+};
 
-  for (const [name, second, third, expected] of cases) {
-    const primary = alive(primaryReport({}, { connectedMs: {} }));
-    const { observations } = policyInput({ 1: primary, 2: alive(report(2, second)), 3: alive(report(3, third)) });
-    const fault = findPrimaryLinkFault(openState(), observations);
+Deno.test("a cluster of three is not fault tolerant while a voter's disk is full", async (t) => {
+  const verdict = verdictOn(NODE_3_DISK_FULL);
 
-    assertEquals(fault && remedyFor(openState(), observations, fault), expected, name);
-  }
+  assertEquals(verdict.code, "not_fault_tolerant");
+  assertEquals(verdict.spare_nodes, 0);
+  await assertWording(t, verdict.hint);
 });
+
+Deno.test("while a voter's disk is full, only that voter may restart", () => {
+  const evidence = evidenceOf(NODE_3_DISK_FULL);
+
+  const refusalOfNode2 = whyNotRestart(evidence, 2);
+  const refusalOfNode3 = whyNotRestart(evidence, 3);
+
+  assert(refusalOfNode2 !== null);
+  assertEquals(refusalOfNode3, null);
+});
+
+const EXPIRED_CERTIFICATE: Evidence = { ...evidenceOf({}), nameOf: String, expiredMember: 2 };
+
+Deno.test("a cluster has no spare node while a certificate has expired", async (t) => {
+  const verdict = describeService(EXPIRED_CERTIFICATE);
+
+  assertEquals(verdict.spare_nodes, 0);
+  await assertWording(t, verdict.text);
+});
+
+Deno.test("an expired certificate blocks the restart of another node", async (t) => {
+  const refusal = whyNotRestart(EXPIRED_CERTIFICATE, 3);
+
+  assert(refusal !== null);
+  await assertWording(t, refusal);
+});
+
+// New connections to the primary that fail, while the existing ones work
+
+/** Part of a standby's report: its new connections to the primary of epoch 1 fail. */
+const CANNOT_CONNECT = { unreachablePrimary: 1 };
+const NODE_2_CANNOT_CONNECT = { ...HEALTHY, 2: alive(report(2, CANNOT_CONNECT)) };
+
+Deno.test("a node that cannot connect to the primary reports an outage", async (t) => {
+  const verdict = verdictOn({ seen: NODE_2_CANNOT_CONNECT, group: { ...raftGroup(), localId: 2 } });
+
+  assertEquals(verdict.code, "connections_failing");
+  assertEquals(verdict.writable, false);
+  await assertWording(t, verdict.text);
+});
+
+for (const [role, localId] of [["the primary", 1], ["the other standby", 3]] as const) {
+  Deno.test(`${role} stays writable, but warns if a standby cannot connect to the primary`, async (t) => {
+    const verdict = verdictOn({ seen: NODE_2_CANNOT_CONNECT, group: { ...raftGroup(), localId } });
+
+    assertEquals(verdict.code, "connections_failing");
+    assertEquals(verdict.writable, true);
+    await assertWording(t, verdict.text);
+  });
+}
