@@ -1,7 +1,9 @@
 /**
- * Tests the hot set: the list of blocks in the primary's shared buffers that a standby loads to warm its cache. It is
- * sent in parts, which consist of chunks. A chunk is `[tablespace, filenode, fork, chunk number, bitmap]` and covers 64
- * blocks. The bitmap is a signed 64-bit integer, with the first block in the highest bit.
+ * Tests the hot set: the list of blocks in the primary's shared buffers that a standby loads to warm its cache.
+ *
+ * The list is sent in parts, which consist of chunks. Chunk n covers the 64 blocks from 64 * n on in one fork of a
+ * relation. Its bitmap is a signed 64-bit integer, with the first block in the highest bit. A pass is one visit of the
+ * whole list by a standby, which finds each block in its cache or loads it.
  *
  * @module
  */
@@ -13,6 +15,7 @@ import {
   MAX_PART_CHUNKS,
   MAX_PARTS,
   parsePart,
+  type PassCounts,
   provenShare,
   restAfterPassMs,
   sampleRanges,
@@ -20,115 +23,223 @@ import {
 } from "./hot_set.ts";
 import { restMs } from "./loader.ts";
 
+const DEFAULT_TABLESPACE = 1663;
+const FORK_NUMBERS = { main: 0, vm: 2, unknown: 4 };
+/** Block numbers have 32 bits, of which the position in the chunk takes 6. */
+const LAST_CHUNK = 2 ** 26 - 1;
+
+const ALL_BLOCKS = "-1";
+const LAST_BLOCK = "1";
+const LAST_TWO_BLOCKS = "3";
+const FIRST_AND_LAST_BLOCK = String(-(2n ** 63n) + 1n);
+
+/** A chunk as it is sent. By default it is the first of relation 7's main fork, and all its blocks are hot. */
+function chunk(fields: Partial<Record<"filenode" | "fork" | "number" | "bitmap", unknown>> = {}): unknown[] {
+  const { filenode = 7, fork = FORK_NUMBERS.main, number = 0, bitmap = ALL_BLOCKS } = fields;
+  return [DEFAULT_TABLESPACE, filenode, fork, number, bitmap];
+}
+
 function partOf(...chunks: unknown[]): string {
   return JSON.stringify({ database: 5, chunks });
 }
 
-Deno.test("forksOf() merges chunks into ranges of at most 256 blocks, and never across forks", () => {
-  const full = (number: number): unknown[] => [1663, 7, 0, number, "-1"];
-  // The result is written as "filenode fork first+count …".
-  const cases: [string, unknown[], string][] = [
-    ["the first and the last block", [[1663, 7, 0, 1, String(1n - 2n ** 63n)]], "7 main 64+1 127+1"],
-    ["a run across two chunks", [[1663, 7, 0, 0, "3"], full(1)], "7 main 62+66"],
-    ["a gap between chunks", [full(0), full(2)], "7 main 0+64 128+64"],
-    ["a long run", [0, 1, 2, 3, 4].map(full), "7 main 0+256 256+64"],
-    ["two forks", [full(0), [1663, 7, 2, 1, "-1"]], "7 main 0+64, 7 vm 64+64"],
-    ["two relations", [full(0), [1663, 8, 0, 1, "-1"]], "7 main 0+64, 8 main 64+64"],
-    ["the last possible block", [[1663, 7, 0, 2 ** 26 - 1, "1"]], `7 main ${2 ** 32 - 1}+1`],
-  ];
+/** Parses a part with these chunks, and returns its ranges of blocks by "filenode fork". */
+function rangesOf(...chunks: unknown[]): Record<string, unknown> {
+  const forks = forksOf(parsePart(partOf(...chunks)));
+  return Object.fromEntries(forks.map(({ filenode, fork, ranges }) => [`${filenode} ${fork}`, ranges]));
+}
 
-  for (const [name, chunks, expected] of cases) {
-    const forks = forksOf(parsePart(partOf(...chunks))).map(({ filenode, fork, ranges }) =>
-      [filenode, fork, ...ranges.map(({ first, count }) => `${first}+${count}`)].join(" ")
-    );
-    assertEquals(forks.join(", "), expected, name);
-  }
+Deno.test("forksOf() reads the first block from the highest bit, and the last from the lowest", () => {
+  const ranges = rangesOf(chunk({ number: 1, bitmap: FIRST_AND_LAST_BLOCK }));
+
+  assertEquals(ranges, { "7 main": [{ first: 64, count: 1 }, { first: 127, count: 1 }] });
 });
 
-Deno.test("parsePart() rejects a malformed part", () => {
-  const parts = [
-    null,
-    "{",
-    "[]",
-    '{"database":"5; drop table t","chunks":[]}',
-    partOf([1663, "7", 0, 0, "1"]),
-    partOf([1663, 7.5, 0, 0, "1"]),
-    partOf([1663, 7, 4, 0, "1"]),
-    partOf([1663, 7, 0, -1, "1"]),
-    partOf([1663, 7, 0, 2 ** 26, "1"]),
-    partOf([1663, 7, 0, 0, "0x1"]),
-    partOf([1663, 7, 0, 0]),
-    partOf(...Array.from({ length: MAX_PART_CHUNKS + 1 }, () => [1663, 7, 0, 0, "1"])),
-  ];
+Deno.test("forksOf() merges adjacent blocks of two chunks", () => {
+  const ranges = rangesOf(chunk({ number: 0, bitmap: LAST_TWO_BLOCKS }), chunk({ number: 1 }));
 
-  for (const part of parts) assertThrows(() => parsePart(part), Error, "", String(part));
+  assertEquals(ranges, { "7 main": [{ first: 62, count: 66 }] });
 });
 
-Deno.test("fetchHotSet() rejects the whole list if it is stale, too long or partly malformed", async () => {
-  const valid = partOf([1663, 7, 0, 0, "1"]);
-  const fetchAll = (blocks: number, parts: (string | null)[]): Promise<unknown> =>
-    fetchHotSet({ blocks, parts: parts.length }, (index) => Promise.resolve(parts[index] ?? null));
+Deno.test("forksOf() does not merge across a missing chunk", () => {
+  const ranges = rangesOf(chunk({ number: 0 }), chunk({ number: 2 }));
 
-  assertEquals(await fetchAll(2, [valid, valid]), { blocks: 2, parts: [valid, valid] });
-  await assertRejects(() => fetchAll(2, [valid, null]), Error, "replaced");
-  await assertRejects(() => fetchAll(2, [valid, "{"]), Error, "malformed");
-  await assertRejects(() => fetchAll(-1, [valid]), Error, "malformed");
-  await assertRejects(() => fetchAll(2, new Array(MAX_PARTS + 1).fill(valid)), Error, "malformed");
+  assertEquals(ranges, { "7 main": [{ first: 0, count: 64 }, { first: 128, count: 64 }] });
 });
+
+Deno.test("forksOf() limits a range to 256 blocks", () => {
+  const fiveChunks = [0, 1, 2, 3, 4].map((number) => chunk({ number }));
+
+  const ranges = rangesOf(...fiveChunks);
+
+  assertEquals(ranges, { "7 main": [{ first: 0, count: 256 }, { first: 256, count: 64 }] });
+});
+
+Deno.test("forksOf() does not merge across forks", () => {
+  const ranges = rangesOf(chunk({ number: 0 }), chunk({ number: 1, fork: FORK_NUMBERS.vm }));
+
+  assertEquals(ranges, { "7 main": [{ first: 0, count: 64 }], "7 vm": [{ first: 64, count: 64 }] });
+});
+
+Deno.test("forksOf() does not merge across relations", () => {
+  const ranges = rangesOf(chunk({ number: 0 }), chunk({ number: 1, filenode: 8 }));
+
+  assertEquals(ranges, { "7 main": [{ first: 0, count: 64 }], "8 main": [{ first: 64, count: 64 }] });
+});
+
+Deno.test("forksOf() handles the highest block number", () => {
+  const ranges = rangesOf(chunk({ number: LAST_CHUNK, bitmap: LAST_BLOCK }));
+
+  assertEquals(ranges, { "7 main": [{ first: 2 ** 32 - 1, count: 1 }] });
+});
+
+const MALFORMED_PARTS = {
+  "a missing part": null,
+  "invalid JSON": "{",
+  "an array": "[]",
+  "SQL in place of the database's OID": '{"database":"5; drop table t","chunks":[]}',
+  "a filenode in quotes": partOf(chunk({ filenode: "7" })),
+  "a fractional filenode": partOf(chunk({ filenode: 7.5 })),
+  "an unknown fork": partOf(chunk({ fork: FORK_NUMBERS.unknown })),
+  "a negative chunk number": partOf(chunk({ number: -1 })),
+  "a chunk beyond the highest block number": partOf(chunk({ number: LAST_CHUNK + 1 })),
+  "a bitmap in hex": partOf(chunk({ bitmap: "0x1" })),
+  "a chunk without its bitmap": partOf(chunk().slice(0, -1)),
+  "too many chunks": partOf(...new Array(MAX_PART_CHUNKS + 1).fill(chunk())),
+};
+
+for (const [name, part] of Object.entries(MALFORMED_PARTS)) {
+  Deno.test(`parsePart() rejects ${name}`, () => {
+    assertThrows(() => parsePart(part), Error);
+  });
+}
+
+const VALID_PART = partOf(chunk({ bitmap: LAST_BLOCK }));
+
+/** Fetches a list from a primary that announces this many blocks, and serves these parts. */
+function fetchList({ blocks, parts }: { blocks: number; parts: (string | null)[] }): Promise<unknown> {
+  return fetchHotSet({ blocks, parts: parts.length }, (index) => Promise.resolve(parts[index] ?? null));
+}
+
+Deno.test("fetchHotSet() returns all parts", async () => {
+  const list = { blocks: 2, parts: [VALID_PART, VALID_PART] };
+
+  assertEquals(await fetchList(list), list);
+});
+
+Deno.test("fetchHotSet() rejects a list that the primary replaces during the fetch", async () => {
+  await assertRejects(() => fetchList({ blocks: 2, parts: [VALID_PART, null] }), Error, "replaced");
+});
+
+Deno.test("fetchHotSet() rejects the whole list if one part is malformed", async () => {
+  await assertRejects(() => fetchList({ blocks: 2, parts: [VALID_PART, "{"] }), Error, "malformed");
+});
+
+Deno.test("fetchHotSet() rejects a negative number of blocks", async () => {
+  await assertRejects(() => fetchList({ blocks: -1, parts: [VALID_PART] }), Error, "malformed");
+});
+
+Deno.test("fetchHotSet() rejects too many parts", async () => {
+  const parts = new Array(MAX_PARTS + 1).fill(VALID_PART);
+
+  await assertRejects(() => fetchList({ blocks: 2, parts }), Error, "malformed");
+});
+
+const RANGES_TO_CLIP = [{ first: 0, count: 4 }, { first: 8, count: 4 }, { first: 20, count: 1 }];
 
 Deno.test("clipRanges() cuts ranges at the end of their fork", () => {
-  const ranges = [{ first: 0, count: 4 }, { first: 8, count: 4 }, { first: 20, count: 1 }];
-  assertEquals(clipRanges(ranges, 10), [{ first: 0, count: 4 }, { first: 8, count: 2 }]);
-  assertEquals(clipRanges(ranges, 0), []);
+  const forkBlocks = 10;
+
+  assertEquals(clipRanges(RANGES_TO_CLIP, forkBlocks), [{ first: 0, count: 4 }, { first: 8, count: 2 }]);
 });
 
-Deno.test("sampleRanges() takes evenly spaced blocks, counting across ranges and forks", () => {
+Deno.test("clipRanges() leaves nothing of an empty fork", () => {
+  assertEquals(clipRanges(RANGES_TO_CLIP, 0), []);
+});
+
+/** Samples the nine blocks 0 to 3, 10, and 20 to 23, after `earlierBlocks` in other forks. */
+function sample({ stride, earlierBlocks }: { stride: number; earlierBlocks: number }): unknown {
   const ranges = [{ first: 0, count: 4 }, { first: 10, count: 1 }, { first: 20, count: 4 }];
-  const cases: [stride: number, position: number, blocks: number[]][] = [
-    [3, 0, [2, 20, 23]],
-    [3, 1, [1, 10, 22]],
-    [3, 5, [0, 3, 21]],
-    [10, 0, []],
-    [10, 1, [23]],
-  ];
+  return sampleRanges(ranges, stride, earlierBlocks);
+}
 
-  for (const [stride, position, blocks] of cases) {
-    assertEquals(sampleRanges(ranges, stride, position), blocks.map((first) => ({ first, count: 1 })));
-  }
+function singleBlocks(...blocks: number[]): unknown {
+  return blocks.map((first) => ({ first, count: 1 }));
+}
+
+Deno.test("sampleRanges() takes every nth block, counting across ranges", () => {
+  assertEquals(sample({ stride: 3, earlierBlocks: 0 }), singleBlocks(2, 20, 23));
 });
 
-Deno.test("provenShare() counts only blocks that were already cached, and visitedShare() also those just loaded", () => {
-  const cases: [string, buffers: number, found: number, loaded: number, proven: number, visited: number][] = [
-    ["not begun", 9000, 0, 0, 0, 0],
-    ["cold, and a quarter loaded", 9000, 0, 250, 0, 0.25],
-    ["warm, and a quarter visited", 9000, 250, 0, 0.25, 0.25],
-    ["half warm, and half visited", 9000, 250, 250, 0.25, 0.5],
-    ["with small buffers", 1474, 450, 0, 0.45, 0.45],
-  ];
+Deno.test("sampleRanges() continues the count of earlier forks", () => {
+  assertEquals(sample({ stride: 3, earlierBlocks: 1 }), singleBlocks(1, 10, 22));
+  assertEquals(sample({ stride: 3, earlierBlocks: 5 }), singleBlocks(0, 3, 21));
+});
 
-  for (const [name, buffers, found, loaded, proven, visited] of cases) {
-    const counts = { hot: 1000, buffers, found, loaded };
-    assertEquals([provenShare(counts), visitedShare(counts)], [proven, visited], name);
-  }
+Deno.test("sampleRanges() takes nothing until the count reaches the stride", () => {
+  assertEquals(sample({ stride: 10, earlierBlocks: 0 }), []);
+  assertEquals(sample({ stride: 10, earlierBlocks: 1 }), singleBlocks(23));
+});
+
+/** The counts of a pass over a hot set of 1,000 blocks, by default on a standby with ample shared buffers. */
+function pass({ found = 0, loaded = 0, buffers = 9000 }): PassCounts {
+  return { hot: 1000, buffers, found, loaded };
+}
+
+Deno.test("provenShare() counts only the blocks that were already cached", () => {
+  assertEquals(provenShare(pass({ found: 0, loaded: 0 })), 0);
+  assertEquals(provenShare(pass({ found: 0, loaded: 250 })), 0);
+  assertEquals(provenShare(pass({ found: 250, loaded: 0 })), 0.25);
+  assertEquals(provenShare(pass({ found: 250, loaded: 250 })), 0.25);
+});
+
+Deno.test("visitedShare() also counts the blocks that were just loaded", () => {
+  assertEquals(visitedShare(pass({ found: 0, loaded: 0 })), 0);
+  assertEquals(visitedShare(pass({ found: 0, loaded: 250 })), 0.25);
+  assertEquals(visitedShare(pass({ found: 250, loaded: 0 })), 0.25);
+  assertEquals(visitedShare(pass({ found: 250, loaded: 250 })), 0.5);
+});
+
+Deno.test("both shares refer to the whole hot set, even if shared buffers are small", () => {
+  const counts = pass({ found: 450, buffers: 1474 });
+
+  assertEquals(provenShare(counts), 0.45);
+  assertEquals(visitedShare(counts), 0.45);
 });
 
 Deno.test("provenShare() is 1 for an empty hot set", () => {
   assertEquals(provenShare({ hot: 0, buffers: 10, found: 0, loaded: 0 }), 1);
 });
 
-Deno.test("restAfterPassMs() shortens the pause if more than a tenth of the hot set was missing", () => {
-  const restIfMissing = (loaded: number): number =>
-    restAfterPassMs(10_000, { hot: 1000, buffers: 9000, found: 1000 - loaded, loaded });
-  assertEquals([0, 100, 101, 1000].map(restIfMissing), [200_000, 200_000, 40_000, 40_000]);
+const PASS_MS = 10_000;
+
+Deno.test("restAfterPassMs() is 20 times the pass if at most a tenth of the hot set was missing", () => {
+  assertEquals(restAfterPassMs(PASS_MS, pass({ found: 1000, loaded: 0 })), 20 * PASS_MS);
+  assertEquals(restAfterPassMs(PASS_MS, pass({ found: 900, loaded: 100 })), 20 * PASS_MS);
+});
+
+Deno.test("restAfterPassMs() is 4 times the pass if more was missing", () => {
+  assertEquals(restAfterPassMs(PASS_MS, pass({ found: 899, loaded: 101 })), 4 * PASS_MS);
+  assertEquals(restAfterPassMs(PASS_MS, pass({ found: 0, loaded: 1000 })), 4 * PASS_MS);
 });
 
 Deno.test("restAfterPassMs() is at most 30 minutes", () => {
-  assertEquals(restAfterPassMs(1_000_000, null), 1_800_000);
+  assertEquals(restAfterPassMs(100 * PASS_MS, null), 30 * 60_000);
 });
 
-Deno.test("restMs() keeps to the rate limit, and pauses at least as long as the disk was busy", () => {
-  // The arguments are the bytes read, the milliseconds that took, and the limit in bytes per second (0 for none).
-  assertEquals(restMs(1000, 10, 10_000), 90);
-  assertEquals(restMs(1000, 300, 10_000), 300);
-  assertEquals(restMs(1000, 300, 0), 0);
+/** The pause after a read of 1,000 bytes. At 10,000 bytes per second, that read is allotted 100 ms. */
+function restAfterRead({ tookMs, bytesPerSecond }: { tookMs: number; bytesPerSecond: number }): number {
+  return restMs(1000, tookMs, bytesPerSecond);
+}
+
+Deno.test("restMs() keeps a fast disk to the rate limit", () => {
+  assertEquals(restAfterRead({ tookMs: 10, bytesPerSecond: 10_000 }), 90);
+});
+
+Deno.test("restMs() leaves a slow disk idle for as long as it was busy", () => {
+  assertEquals(restAfterRead({ tookMs: 300, bytesPerSecond: 10_000 }), 300);
+});
+
+Deno.test("restMs() does not pause if the rate limit is 0, which turns it off", () => {
+  assertEquals(restAfterRead({ tookMs: 300, bytesPerSecond: 0 }), 0);
 });

@@ -1,7 +1,13 @@
+/**
+ * Tests the HTTP routes on which the web UI relies. `withNode()` starts a cluster of one node without PostgreSQL, whose
+ * API is at the address `api`. `ask()` sends it a request, by default with the admin token.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertStringIncludes, assertThrows } from "@std/assert";
 import * as v from "valibot";
 import { present } from "../../base/mod.ts";
-import { withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { type ApiTestNode, type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { MAX_OVERVIEW_STREAMS, OverviewStreams } from "../health/service/overview_streams.ts";
 import { AUDIT_RESPONSE } from "../health/schemas.ts";
@@ -10,78 +16,203 @@ import { EventJournal } from "../platform/observe/event_journal.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const HTML = { accept: "text/html,*/*" };
+const ACCEPTS_HTML = { accept: "text/html,*/*" };
+const BROWSER = { ...ACCEPTS_HTML, "upgrade-insecure-requests": "1" };
+const WRONG_TOKEN = { authorization: "Bearer no" };
 
-Deno.test("GET / serves the web UI to a browser, and the health status to any other client", () =>
-  withNode(async ({ ask: request, api }) => {
-    const page = await request("GET", "/", undefined, { ...HTML, "upgrade-insecure-requests": "1" });
+function get({ ask }: ApiTestNode, path: string, headers: Record<string, string> = {}): Promise<ApiTestResponse> {
+  return ask("GET", path, undefined, headers);
+}
+
+Deno.test("GET / serves a browser the web UI, which lists the members' addresses", () =>
+  withNode(async (node) => {
+    const page = await get(node, "/", BROWSER);
+
     assertEquals(page.status, 200);
-    assertStringIncludes(String(page.body.text), `content="http://${api}"`);
+    assertStringIncludes(String(page.body.text), `content="http://${node.api}"`);
+  }));
+
+Deno.test("the web UI's Content-Security-Policy allows only the cluster's members", () =>
+  withNode(async (node) => {
+    const page = await get(node, "/", BROWSER);
+
     const policy = page.headers.get("content-security-policy") ?? "";
     assertMatch(policy, /^default-src 'none'; script-src 'self'; style-src 'self';/);
-    assertStringIncludes(policy, `; connect-src 'self' http://${api};`);
-
-    // Accepting HTML does not make a client a browser. This node is not a primary, so its health check fails.
-    assertEquals((await request("GET", "/", undefined, HTML)).status, 503);
-    const check = await request("GET", "/");
-    assertEquals([check.status, check.body], [503, { ok: false }]);
-
-    // No other file is served.
-    for (const name of ["types.ts", "index.html", "..%2Fmod.ts"]) {
-      assertEquals((await request("GET", `/ui/${name}`)).status, 404, name);
-    }
+    assertStringIncludes(policy, `; connect-src 'self' http://${node.api};`);
   }));
 
-Deno.test("CORS allows only a member's origin, and still requires a token", () =>
-  withNode(async ({ ask: request, api }) => {
-    const statusAndAllowedOrigin = async (method: string, origin: string, extraHeaders = {}): Promise<unknown[]> => {
-      const { status, headers } = await request(method, "/v1/overview", undefined, { origin, ...extraHeaders });
-      return [status, headers.get("access-control-allow-origin")];
-    };
-    const [own, foreign] = [`http://${api}`, "http://evil.example"];
-    const preflight = { "access-control-request-method": "GET", authorization: "" };
+Deno.test("GET / is a health check for any other client, and fails on a node that is not the primary", () =>
+  withNode(async (node) => {
+    const check = await get(node, "/");
 
-    assertEquals(await statusAndAllowedOrigin("OPTIONS", own, preflight), [204, own]);
-    assertEquals(await statusAndAllowedOrigin("GET", own), [200, own]);
-    assertEquals(await statusAndAllowedOrigin("GET", own, { authorization: "Bearer no" }), [401, own]);
-    assertEquals(await statusAndAllowedOrigin("OPTIONS", foreign, preflight), [405, null]);
-    assertEquals(await statusAndAllowedOrigin("GET", foreign), [200, null]);
+    assertEquals(check.status, 503);
+    assertEquals(check.body, { ok: false });
   }));
 
-Deno.test("overview streams share one rendering, are limited in number, and end when the node stops", async (t) => {
-  const journal = new EventJournal();
-  const stopping = new AbortController();
-  let renderings = 0;
-  const streams = new OverviewStreams({ journal, signal: stopping.signal }, () => ({ rendering: ++renderings }));
-  const open = (): ReadableStreamDefaultReader<Uint8Array> =>
-    present(streams.follow("read", new AbortController().signal).stream, "a stream").getReader();
+Deno.test("GET / stays a health check for a client that merely accepts HTML", () =>
+  withNode(async (node) => {
+    const check = await get(node, "/", ACCEPTS_HTML);
 
-  const readers = Array.from({ length: MAX_OVERVIEW_STREAMS }, open);
-  await assertWording(t, assertThrows(open, Problem).message);
+    assertEquals(check.status, 503);
+  }));
 
-  /** The distinct lines that the readers get next. */
-  const nextLines = async (): Promise<string[]> => [
-    ...new Set(await Promise.all(readers.map(async (reader) => new TextDecoder().decode((await reader.read()).value)))),
-  ];
-  assertEquals(await nextLines(), ['{"permission":"read","rendering":1}\n']);
+for (const path of ["/ui/types.ts", "/ui/index.html", "/ui/..%2Fmod.ts"]) {
+  Deno.test(`GET ${path} serves no source file`, () =>
+    withNode(async (node) => {
+      const response = await get(node, path);
 
-  // Two events in a row cause one rendering.
-  for (const text of ["one", "two"]) {
-    journal.record({ kind: "phase", text, fields: {} });
+      assertEquals(response.status, 404);
+    }));
+}
+
+const ALLOW_ORIGIN = "access-control-allow-origin";
+const FOREIGN_ORIGIN = "http://evil.example";
+
+/** Sends a CORS preflight request, which has no token. */
+function preflight({ ask }: ApiTestNode, origin: string): Promise<ApiTestResponse> {
+  const headers = { origin, "access-control-request-method": "GET", authorization: "" };
+  return ask("OPTIONS", "/v1/overview", undefined, headers);
+}
+
+Deno.test("CORS accepts a preflight request from a member's origin", () =>
+  withNode(async (node) => {
+    const origin = `http://${node.api}`;
+
+    const response = await preflight(node, origin);
+
+    assertEquals(response.status, 204);
+    assertEquals(response.headers.get(ALLOW_ORIGIN), origin);
+  }));
+
+Deno.test("CORS lets a member's origin read a response", () =>
+  withNode(async (node) => {
+    const origin = `http://${node.api}`;
+
+    const response = await get(node, "/v1/overview", { origin });
+
+    assertEquals(response.status, 200);
+    assertEquals(response.headers.get(ALLOW_ORIGIN), origin);
+  }));
+
+Deno.test("a member's origin still needs a valid token", () =>
+  withNode(async (node) => {
+    const origin = `http://${node.api}`;
+
+    const response = await get(node, "/v1/overview", { origin, ...WRONG_TOKEN });
+
+    assertEquals(response.status, 401);
+    assertEquals(response.headers.get(ALLOW_ORIGIN), origin);
+  }));
+
+Deno.test("CORS rejects a preflight request from a foreign origin", () =>
+  withNode(async (node) => {
+    const response = await preflight(node, FOREIGN_ORIGIN);
+
+    assertEquals(response.status, 405);
+    assertEquals(response.headers.get(ALLOW_ORIGIN), null);
+  }));
+
+Deno.test("CORS does not let a foreign origin read a response", () =>
+  withNode(async (node) => {
+    const response = await get(node, "/v1/overview", { origin: FOREIGN_ORIGIN });
+
+    assertEquals(response.status, 200);
+    assertEquals(response.headers.get(ALLOW_ORIGIN), null);
+  }));
+
+/**
+ * The maximum number of streams through which browsers follow the cluster's overview. Here, the overview only says how
+ * often it has been rendered.
+ */
+class FullStreams implements AsyncDisposable {
+  readonly journal = new EventJournal();
+  readonly #stopping = new AbortController();
+  #renderings = 0;
+  readonly #streams = new OverviewStreams({ journal: this.journal, signal: this.#stopping.signal }, () => {
+    this.#renderings += 1;
+    return { rendering: this.#renderings };
+  });
+  readonly #readers = Array.from({ length: MAX_OVERVIEW_STREAMS }, () => this.open());
+
+  open(): ReadableStreamDefaultReader<Uint8Array> {
+    return present(this.#streams.follow("read", new AbortController().signal).stream, "a stream").getReader();
   }
-  assertEquals(await nextLines(), ['{"permission":"read","rendering":2}\n']);
 
-  stopping.abort();
-  assertEquals(await nextLines(), [""]);
+  /** Reads from every stream, and returns the distinct lines. A stream that has ended gives "". */
+  async nextLines(): Promise<string[]> {
+    const chunks = await Promise.all(this.#readers.map((reader) => reader.read()));
+    return [...new Set(chunks.map(({ value }) => new TextDecoder().decode(value)))];
+  }
+
+  stopNode(): void {
+    this.#stopping.abort();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all(this.#readers.map((reader) => reader.cancel()));
+  }
+}
+
+Deno.test("overview streams are limited in number", async (t) => {
+  await using streams = new FullStreams();
+
+  const error = assertThrows(() => streams.open(), Problem);
+
+  await assertWording(t, error.message);
 });
 
-Deno.test("the audit log omits dry runs and unauthenticated calls, but not a change that imitates a dry run", () =>
-  withNode(async ({ ask: request }) => {
-    await request("POST", "/v1/config", { author: '"dry_run":true' });
-    await request("POST", "/v1/config", { dry_run: true });
-    await request("POST", "/v1/dry-run", { kind: "restart" });
-    await request("POST", "/v1/pause", {}, { authorization: "Bearer no" });
+Deno.test("overview streams share one rendering", async () => {
+  await using streams = new FullStreams();
 
-    const { calls } = v.parse(AUDIT_RESPONSE, (await request("GET", "/v1/audit")).body);
-    assertEquals(calls.map(({ call }) => call), ["POST /v1/config"]);
+  const lines = await streams.nextLines();
+
+  assertEquals(lines, ['{"permission":"read","rendering":1}\n']);
+});
+
+Deno.test("overview streams get one update for two events in a row", async () => {
+  await using streams = new FullStreams();
+  await streams.nextLines();
+
+  streams.journal.record({ kind: "phase", text: "one", fields: {} });
+  streams.journal.record({ kind: "phase", text: "two", fields: {} });
+
+  assertEquals(await streams.nextLines(), ['{"permission":"read","rendering":2}\n']);
+  streams.stopNode();
+  assertEquals(await streams.nextLines(), [""], "no second update was queued");
+});
+
+Deno.test("overview streams end when the node stops", async () => {
+  await using streams = new FullStreams();
+  await streams.nextLines();
+
+  streams.stopNode();
+
+  assertEquals(await streams.nextLines(), [""]);
+});
+
+async function auditedCalls(node: ApiTestNode): Promise<string[]> {
+  const { calls } = v.parse(AUDIT_RESPONSE, (await get(node, "/v1/audit")).body);
+  return calls.map(({ call }) => call);
+}
+
+Deno.test("the audit log omits dry runs", () =>
+  withNode(async (node) => {
+    await node.ask("POST", "/v1/config", { dry_run: true });
+    await node.ask("POST", "/v1/dry-run", { kind: "restart" });
+
+    assertEquals(await auditedCalls(node), []);
+  }));
+
+Deno.test("the audit log omits a call with a wrong token", () =>
+  withNode(async (node) => {
+    await node.ask("POST", "/v1/pause", {}, WRONG_TOKEN);
+
+    assertEquals(await auditedCalls(node), []);
+  }));
+
+Deno.test("the audit log records a change whose text imitates a dry run", () =>
+  withNode(async (node) => {
+    await node.ask("POST", "/v1/config", { author: '"dry_run":true' });
+
+    assertEquals(await auditedCalls(node), ["POST /v1/config"]);
   }));
