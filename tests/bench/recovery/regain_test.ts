@@ -1,10 +1,25 @@
 import { assertEquals } from "@std/assert";
 import { firstSecondAtRate } from "./regain.ts";
 
-Deno.test("firstSecondAtRate() finds the first second that sustains a rate, and ignores a short burst", () => {
-  // A burst in the first 3 ms, and four operations per second from 3000 ms on.
-  const timesMs = [0, 1, 2, 3, 2000, 3000, 3250, 3500, 3750, 4000, 4250];
+// The times at which statements completed, in milliseconds.
+const SHORT_BURST = [0, 1, 2, 3];
+const STRAGGLER = 2000;
+const FOUR_PER_SECOND = [3000, 3250, 3500, 3750, 4000, 4250];
 
-  assertEquals(firstSecondAtRate(timesMs, 4), 3000);
-  assertEquals(firstSecondAtRate(timesMs, 4.5), null);
+Deno.test("firstSecondAtRate() finds the start of the first second that sustains the rate", () => {
+  const startMs = firstSecondAtRate([STRAGGLER, ...FOUR_PER_SECOND], 4);
+
+  assertEquals(startMs, 3000);
+});
+
+Deno.test("firstSecondAtRate() ignores a burst that no further statement follows within the second", () => {
+  const startMs = firstSecondAtRate([...SHORT_BURST, STRAGGLER, ...FOUR_PER_SECOND], 4);
+
+  assertEquals(startMs, 3000);
+});
+
+Deno.test("firstSecondAtRate() returns null if the rate is never reached", () => {
+  const startMs = firstSecondAtRate([...SHORT_BURST, STRAGGLER, ...FOUR_PER_SECOND], 4.5);
+
+  assertEquals(startMs, null);
 });
