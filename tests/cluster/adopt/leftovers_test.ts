@@ -1,14 +1,20 @@
 /**
- * Tests `pgraft adopt` on servers with unusual settings and leftovers. `SourceServer.adopt()` takes the expected exit
- * code as its second argument, and `KILL_AT` kills the command before the named step.
+ * Tests `pgraft adopt` on servers with unusual settings and leftovers. It takes over a local server in place. With
+ * `--from`, it makes node 1 a standby of a remote server, the source, until `--cut-over` promotes it. `--finish`
+ * resumes an interrupted run, and `--undo` rolls it back. The steps of a test share its server, and run in order.
+ *
+ * `SourceServer` is a plain PostgreSQL with a shell. Its data directory is `pg/data`, in which its setup script runs,
+ * and pgraft's nodes live in `node1`, `node2` and so on. `run()` and `adopt()` fail unless their command succeeds.
  *
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import { ADOPTION_LIMITS, KILLED, SourceServer } from "./source_server.ts";
+import { ADOPTION_LIMITS, SourceServer } from "./source_server.ts";
+import { orderedSteps } from "../ordered_steps.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
+/** Leaves a setting from the server's time as a standby, and trusts the members of a group on the Unix socket. */
 const SET_UP = `printf '%s\\n' "archive_cleanup_command = 'pg_archivecleanup /archive %r'" >>postgresql.conf
 sed -i -e '1i local all +admins trust' -e '1i local all all peer' pg_hba.conf`;
 
@@ -16,101 +22,132 @@ sed -i -e '1i local all +admins trust' -e '1i local all all peer' pg_hba.conf`;
 const REMOTE_SET_UP =
   "echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf; printf 'host %s all all trust\\n' all replication >pg_hba.conf";
 
-Deno.test("an operator's leftovers harm neither the adoption nor its rollback", async (t) => {
-  await using server = await SourceServer.start("127.59.7", 1, 25907, SET_UP);
-  const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --accept hba.superuser --yes`;
-  const enterDataDir = (): Promise<string> =>
-    server.run(
-      `cd pg/data; setpriv --reuid=postgres --regid=postgres --clear-groups sleep 600 >/dev/null 2>&1 & echo $!`,
-    );
+/** The shell's expression for the stopped source's final WAL position. */
+const FINAL_LSN = "$(pg_controldata pg/data | sed -n 's/^Latest checkpoint location: *//p')";
 
-  await t.step("a shell in the data directory does not block the adoption", async () => {
-    const pid = await enterDataDir();
-    await server.adopt(`${flags} --dry-run`).finally(() => server.run(`kill ${pid}`));
+/** Runs `action` while a process of the user postgres, like a forgotten shell, sits in the data directory. */
+async function withShellInDataDir(server: SourceServer, action: () => Promise<unknown>): Promise<void> {
+  const pid = await server.run(
+    `cd pg/data; setpriv --reuid=postgres --regid=postgres --clear-groups sleep 600 >/dev/null 2>&1 & echo $!`,
+  );
+  await action().finally(() => server.run(`kill ${pid}`));
+}
+
+Deno.test("the adoption of a server with an operator's leftovers", async (t) => {
+  const step = orderedSteps(t);
+  await using server = await SourceServer.startLocal({ network: "127.59.7", port: 25907 }, SET_UP);
+  const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --accept hba.superuser --yes`;
+
+  await step("passes its dry run although a shell is in the data directory", async () => {
+    await withShellInDataDir(server, () => server.adopt(`${flags} --dry-run`));
   });
 
-  await t.step("the rollback starts the server although a shell is in its data directory", async () => {
-    await server.adopt(flags, KILLED, { KILL_AT: "takeOverData" });
-    const pid = await enterDataDir();
-    await server.adopt("--undo").finally(() => server.run(`kill ${pid}`));
+  await step("is rolled back to a running server although a shell is in the data directory", async () => {
+    await server.adoptKilledBefore("takeOverData", flags);
+
+    await withShellInDataDir(server, () => server.adopt("--undo"));
+
     assertEquals(await server.query("select 1"), "1");
   });
 
-  await server.adopt(flags);
+  await step("succeeds after that rollback", () => server.adopt(flags));
 
-  await t.step("a trust rule for a group does not let everybody log in as the superuser", async () => {
-    await server.run(`cd /; runuser -u nobody -- psql -p ${server.port} -U postgres -c ''`, 2);
+  await step("does not turn a trust rule for a group into one for everybody", async () => {
+    await server.runRefusedPsql(`cd /; runuser -u nobody -- psql -p ${server.port} -U postgres -c ''`);
   });
 
-  await t.step("archive_cleanup_command, which the primary never ran, is not carried over", async () => {
+  await step("does not carry over archive_cleanup_command, which the primary never ran", async () => {
     assertEquals(await server.query("show archive_cleanup_command"), "");
   });
 
-  await t.step("the rollback keeps a tablespace in the node's directory", async () => {
+  await step("is rolled back to leave only a tablespace in the node's directory", async () => {
     await server.run("install -d -o postgres node1/data/space");
     await server.query(`create tablespace space location '${server.root}/node1/data/space'`);
     await server.query("create table placed tablespace space as select 1");
-
-    // The node leaves its socket behind.
+    // A killed node leaves its socket behind, which the rollback must remove.
     server.kill("node1");
+
     await server.adopt("--undo");
-    assertEquals([await server.query("table placed"), await server.run("ls -A node1/data")], ["1", "space"]);
+
+    assertEquals(await server.query("table placed"), "1");
+    assertEquals(await server.run("ls -A node1/data"), "space");
   });
 });
 
-Deno.test("a source that was made read-only can be cut over, and keeps that setting", async () => {
-  await using source = await SourceServer.start("127.59.17", 9, 25917, REMOTE_SET_UP);
+Deno.test("a source that was made read-only keeps that setting in the cut-over", async () => {
+  await using source = await SourceServer.startRemote({ network: "127.59.17", port: 25917 }, REMOTE_SET_UP);
   const newHost = `${source.network}.1`;
   await source.query("alter system set default_transaction_read_only = on");
   await source.control("restart");
 
   await source.adopt(`--from postgresql://${source.host}:${source.port} --address ${newHost} --yes`);
   await source.control("stop");
-  await source.adopt("--cut-over --at $(pg_controldata pg/data | sed -n 's/^Latest checkpoint location: *//p')");
+  await source.adopt(`--cut-over --at ${FINAL_LSN}`);
 
   assertEquals(await source.query("show default_transaction_read_only", newHost), "on");
 });
 
-Deno.test("paused replay blocks the cut-over, and --finish resumes it even after a rejected --undo", async () => {
-  await using source = await SourceServer.start("127.59.8", 9, 25908, REMOTE_SET_UP);
-  await source.adopt(`--from postgresql://${source.host}:${source.port} --address ${source.network}.1 --yes`);
-
-  // A standby pauses its replay when its primary raises max_connections.
+/** Raises max_connections on the source, which makes its standby pause the replay. */
+async function pauseReplay(source: SourceServer): Promise<void> {
   await source.query("alter system set max_connections = 120");
   await source.control("restart");
   await until(() => source.run("grep 'recovery has paused' node1/data/adoption/copy.log"), {
     what: "the standby pauses",
     ...ADOPTION_LIMITS,
   });
-  assertMatch(await source.adopt("--status"), /node1 has stopped/);
-  assertMatch(await source.adopt("--cut-over", 1), /Keep the source server running/);
+}
 
-  // With the source stopped, the standby may hold the only current data.
-  await source.control("stop");
-  assertMatch(await source.adopt("--undo", 1), ADOPT.possiblyOnlyCopy);
-
-  await source.control("start");
-  assertMatch(await source.adopt("--finish"), ADOPT.allStreaming);
+async function untilReplayed(source: SourceServer): Promise<void> {
   const lsn = await source.query("select pg_current_wal_lsn()");
-  await until(
-    async () => await source.query(`select replay_lsn >= '${lsn}' from pg_stat_replication`) === "t" || null,
-    {
-      what: "the standby replays",
-      ...ADOPTION_LIMITS,
-    },
-  );
+  const hasReplayed = `select replay_lsn >= '${lsn}' from pg_stat_replication`;
+  await until(async () => await source.query(hasReplayed) === "t" || null, {
+    what: "the standby replays",
+    ...ADOPTION_LIMITS,
+  });
+}
+
+Deno.test("when the new node's replay has paused during a migration", async (t) => {
+  const step = orderedSteps(t);
+  await using source = await SourceServer.startRemote({ network: "127.59.8", port: 25908 }, REMOTE_SET_UP);
+  await source.adopt(`--from postgresql://${source.host}:${source.port} --address ${source.network}.1 --yes`);
+  await pauseReplay(source);
+
+  await step("--status says so", async () => {
+    assertMatch(await source.adopt("--status"), /node1 has stopped/);
+  });
+
+  await step("--cut-over is refused", async () => {
+    assertMatch(await source.adoptFailing("--cut-over"), /Keep the source server running/);
+  });
+
+  await step("--undo is refused while the source is stopped, as the node may have the only current data", async () => {
+    await source.control("stop");
+
+    const output = await source.adoptFailing("--undo");
+
+    assertMatch(output, ADOPT.possiblyOnlyCopy);
+  });
+
+  await step("--finish resumes the replay", async () => {
+    await source.control("start");
+
+    const output = await source.adopt("--finish");
+
+    assertMatch(output, ADOPT.allStreaming);
+    await untilReplayed(source);
+  });
 });
 
-Deno.test("--undo drops the slot of a machine that has been wiped, and no other slot", async () => {
-  await using source = await SourceServer.start("127.59.13", 9, 25913, REMOTE_SET_UP);
+Deno.test("--undo drops only its own slots, including that of a machine that has been wiped", async () => {
+  await using source = await SourceServer.startRemote({ network: "127.59.13", port: 25913 }, REMOTE_SET_UP);
   const { host, port, network } = source;
   const flags = `--from postgresql://${host}:${port} --address ${network}.1 --standbys ${network}.2 --yes`;
-  await source.adopt(flags, KILLED, { KILL_AT: "progress" });
-
+  await source.adoptKilledBefore("progress", flags);
   source.kill("node2");
   await until(() => source.run("rm -r node2; echo removed"), { what: "the second machine is empty" });
   await source.query("select pg_create_physical_replication_slot('adopt_other')");
 
   await source.adopt("--undo");
+
   assertEquals(await source.query("select slot_name from pg_replication_slots"), "adopt_other");
 });

@@ -1,33 +1,44 @@
 /**
- * Tests `pgraft adopt --undo`. `SourceServer.adopt()` takes the expected exit code as its second argument, and
- * `KILL_AT` kills the command before the named step.
+ * Tests `pgraft adopt --undo`, which rolls back the adoption of a server. The steps of a test share its server, and run
+ * in order.
+ *
+ * `SourceServer` is a plain PostgreSQL with a shell. Its data directory is `pg/data`, in which its setup script runs,
+ * and pgraft's nodes live in `node1`, `node2` and so on. `run()` and `adopt()` fail unless their command succeeds.
  *
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import { ADOPTION_LIMITS, KILLED, SourceServer } from "./source_server.ts";
+import { ADOPTION_LIMITS, SourceServer } from "./source_server.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
-/** The archiver, and with it a shutdown, waits while the file `hold` exists. */
+/** The archiver, and with it a shutdown, waits while the file `pg/hold` exists. */
 const SET_UP = `printf '%s\\n' 'archive_mode = on' \
   "archive_command = 'while [ -e ../hold ]; do sleep 0.1; done'" >>postgresql.conf`;
 
+/** Begins a shutdown that cannot end until `pg/hold` is removed. */
+async function beginSlowShutdown(server: SourceServer): Promise<void> {
+  await server.run("touch pg/hold");
+  await server.query("select pg_switch_wal()");
+  await server.control("stop --no-wait");
+}
+
 Deno.test("a rollback never leaves the server down", async (t) => {
-  await using server = await SourceServer.start("127.59.14", 1, 25914, SET_UP);
+  await using server = await SourceServer.startLocal({ network: "127.59.14", port: 25914 }, SET_UP);
   const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --yes`;
 
-  await t.step("a start.conf that could not be restored blocks the adoption", async () => {
+  await t.step("a start.conf that a rollback could not restore blocks the adoption", async () => {
+    // This file tells Debian whether to start the server. Here it belongs to root, instead of postgres.
     await server.run("echo auto >pg/data/start.conf");
-    const printed = await server.adopt(`${flags} --dry-run`, 1).finally(() => server.run("rm pg/data/start.conf"));
-    assertMatch(printed, /chown postgres \S+start\.conf/);
+
+    const output = await server.adoptFailing(`${flags} --dry-run`).finally(() => server.run("rm pg/data/start.conf"));
+
+    assertMatch(output, /chown postgres \S+start\.conf/);
   });
 
   await t.step("a server that was still shutting down is started again", async () => {
-    await server.adopt(flags, KILLED, { KILL_AT: "stopServer" });
-    await server.run("touch pg/hold");
-    await server.query("select pg_switch_wal()");
-    await server.control("stop --no-wait");
+    await server.adoptKilledBefore("stopServer", flags);
+    await beginSlowShutdown(server);
 
     const rollback = server.adopt("--undo");
     await until(() => server.run("grep 'FATAL.*is shutting down' pg/server.log"), {
@@ -41,24 +52,30 @@ Deno.test("a rollback never leaves the server down", async (t) => {
   });
 });
 
-Deno.test("a server that was once restored is adopted, ejected, adopted again and rolled back", async (t) => {
-  const setUp = `echo "recovery_target_time = '2020-01-01 00:00:00+00'" >>postgresql.auto.conf`;
-  await using server = await SourceServer.start("127.59.19", 1, 25919, setUp);
+/** Turns an adopted server into a plain one again with `pgraft eject`, which leaves it pgraft's TLS certificate. */
+async function eject(server: SourceServer): Promise<void> {
+  const config = '--config "$ROOT/node1/pgraft.conf"';
+  await server.run(`pgraft stop --postgres ${config}; pgraft eject --yes ${config}; rm -r node1`);
+  await server.control("start");
+}
+
+Deno.test("a server with traces of its past", async (t) => {
+  const leaveRecoveryTarget = `echo "recovery_target_time = '2020-01-01 00:00:00+00'" >>postgresql.auto.conf`;
+  await using server = await SourceServer.startLocal({ network: "127.59.19", port: 25919 }, leaveRecoveryTarget);
   const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --yes`;
 
-  await t.step("its old recovery target is not carried over", async () => {
+  await t.step("is adopted without the recovery target of an earlier restore", async () => {
     await server.adopt(flags);
+
     assertEquals(await server.query("show recovery_target_time"), "");
   });
 
-  await t.step("the rollback keeps the certificate that the ejection has left", async () => {
-    const config = '--config "$ROOT/node1/pgraft.conf"';
-    await server.run(`pgraft stop --postgres ${config}; pgraft eject --yes ${config}; rm -r node1`);
-    await server.control("start");
+  await t.step("keeps the certificate of an earlier adoption in a rollback", async () => {
+    await eject(server);
+    // These are the blockers that an ejected server raises. Its socket is in the data directory, because the tests'
+    // nodes have no public one.
+    await server.adopt(`${flags} --accept certificate,ssl_ca_file,hba.superuser,unix_socket_directories`);
 
-    // The tests' nodes have no public socket, so the ejection has left it in the data directory.
-    const accepted = "certificate,ssl_ca_file,hba.superuser,unix_socket_directories";
-    await server.adopt(`${flags} --accept ${accepted}`);
     await server.adopt("--undo");
 
     assertEquals(await server.query("show ssl"), "on");
