@@ -1,10 +1,16 @@
 /**
- * Tests that a user's own `archive_command` receives every WAL file across failovers and switchovers. The command first
- * sources a file named `mode`, through which a test makes it fail or hang. A ledger writes rows throughout.
+ * Tests that a user's own `archive_command` receives every WAL file across failovers and switchovers.
+ *
+ * Each node saves the segments that the command has not taken yet in a directory, its backlog, so that it can pass them
+ * on if it becomes the primary. pgraft's own backups go to a separate repository, if there is one.
+ *
+ * The command first sources a file named `mode`, through which a test makes it fail or hang. A ledger, a client that
+ * remembers which rows were acknowledged, writes throughout. The steps of a test share a cluster, and run in order.
+ * Each leaves the command working.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, numbersBetween, pathExists, present, removeIfExists } from "../../../base/mod.ts";
 import { parseWalHistory, timelineOfSegment } from "../../../pg/backup/archive/mod.ts";
@@ -31,15 +37,19 @@ import {
 import { configurePgBackRest, REPLICATION_RULE, withRecoveredCopy } from "../../kits/postgres/pgbackrest_kit.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram, hasProgram } from "../../kits/programs.ts";
+import { orderedSteps } from "../ordered_steps.ts";
 
 const SEGMENT_BYTES = 16 * 1024 ** 2;
+/** So many new rows prove that clients can write. */
 const ROWS = 5;
 const HANG = "sleep 86400";
 /** Shell code that runs before the real command, for each way in which it can behave. */
 const MODES = {
   works: "",
   fails: "exit 1",
+  // It ignores the signals with which PostgreSQL would end it.
   hangs: `trap '' INT TERM QUIT; ${HANG}`,
+  // It stores the file, but never reports success.
   hangsAfterwards: `trap '${HANG}' EXIT`,
 };
 /** A former primary's slots for the others would keep the WAL that the backlog is meant to keep. */
@@ -48,17 +58,19 @@ select pg_replication_slot_advance(slot_name, pg_last_wal_replay_lsn()) from pg_
 where slot_name ~ '^pgraft_[0-9]+$' and not active and restart_lsn < pg_last_wal_replay_lsn()`;
 const HAS_PGBACKREST = hasProgram("pgbackrest");
 
+/** What the steps of a test share. */
 interface Scene {
   readonly cluster: PgCluster;
   readonly ledger: Ledger;
   /** The command stores its files somewhere in the folder `repo` of this directory. */
   readonly root: string;
   /** The segment that was written when the test began. */
-  readonly first: string;
+  readonly firstSegment: string;
 }
 
-type Step = readonly [string, (scene: Scene) => Promise<unknown>];
+type Step = readonly [name: string, run: (scene: Scene) => Promise<unknown>];
 
+/** Replaces the file atomically, since the command may be reading it. */
 async function setMode(root: string, mode: keyof typeof MODES): Promise<void> {
   await Deno.writeTextFile(join(root, "mode.new"), MODES[mode]);
   await Deno.rename(join(root, "mode.new"), join(root, "mode"));
@@ -112,33 +124,43 @@ async function buildBacklog(scene: Scene): Promise<string> {
   return name;
 }
 
+/** A segment's name starts with its timeline, in eight hexadecimal digits. */
+function timelineOf(segmentName: string): number {
+  return parseInt(segmentName.slice(0, 8), 16);
+}
+
+/** The history files and segments that a recovery from the start of the test up to a segment needs. */
+async function filesNeededUpTo({ cluster, firstSegment }: Scene, lastSegmentNumber: number): Promise<string[]> {
+  const timeline = timelineOf(await currentSegment(cluster));
+  const historyText = await onPrimary(cluster, `select pg_read_file('pg_wal/${historyFileName(timeline)}')`);
+  const history = parseWalHistory(timeline, historyText);
+
+  const historyFiles = numbersBetween(timelineOf(firstSegment) + 1, timeline + 1).map(historyFileName);
+  const segments = numbersBetween(segmentOfName(firstSegment, SEGMENT_BYTES), lastSegmentNumber + 1).map((segment) =>
+    walSegmentName(timelineOfSegment(history, segment, SEGMENT_BYTES), segment, SEGMENT_BYTES)
+  );
+  return [...historyFiles, ...segments];
+}
+
 /** Lets the command work, and waits until it has each segment and history file up to now. */
-async function untilFullyArchived({ cluster, root, first }: Scene): Promise<void> {
+async function untilFullyArchived(scene: Scene): Promise<void> {
+  const { cluster, root } = scene;
   await setMode(root, "works");
-  const last = segmentOfName(await currentSegment(cluster), SEGMENT_BYTES);
+  const lastSegmentNumber = segmentOfName(await currentSegment(cluster), SEGMENT_BYTES);
+  // An empty segment cannot be completed.
   await onPrimary(cluster, "select pg_logical_emit_message(true, 'test', '')");
   await finishSegments(cluster, 1);
-  // A segment's name starts with its timeline, in eight hexadecimal digits.
-  const timelineOf = (name: string): number => parseInt(name.slice(0, 8), 16);
+
   await until(async () => {
-    const timeline = timelineOf(await currentSegment(cluster));
-    const history = parseWalHistory(
-      timeline,
-      await onPrimary(cluster, `select pg_read_file('pg_wal/${historyFileName(timeline)}')`),
-    );
-
-    const expected = [
-      ...numbersBetween(timelineOf(first) + 1, timeline + 1).map(historyFileName),
-      ...numbersBetween(segmentOfName(first, SEGMENT_BYTES), last + 1).map((segment) =>
-        walSegmentName(timelineOfSegment(history, segment, SEGMENT_BYTES), segment, SEGMENT_BYTES)
-      ),
-    ];
-
+    const needed = await filesNeededUpTo(scene, lastSegmentNumber);
     const archived = await runAsNodeUser("find", join(root, "repo"), "-type", "f");
-    assertEquals(expected.filter((name) => !new RegExp(`/${name}(-\\w+\\.zst)?$`, "m").test(archived)), []);
+    // pgBackRest appends a checksum and the suffix of its compression.
+    const missing = needed.filter((name) => !new RegExp(`/${name}(-\\w+\\.zst)?$`, "m").test(archived));
+    assertEquals(missing, []);
   }, { what: "the command has all files", timeoutMs: 120_000, longestPauseMs: 500 });
 }
 
+/** Switches over to this node, or to any standby. Retries while the cluster is not ready for it. */
 async function switchOver({ cluster }: Scene, to?: PgNode): Promise<void> {
   await until(async () => {
     const { primary } = await cluster.settled();
@@ -149,7 +171,8 @@ async function switchOver({ cluster }: Scene, to?: PgNode): Promise<void> {
   await cluster.settled();
 }
 
-async function killPrimary({ cluster }: Scene): Promise<void> {
+/** Kills the primary, waits for the failover, and lets the node rejoin. */
+async function failOver({ cluster }: Scene): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   await primary.kill();
   await cluster.untilWritable(epoch);
@@ -157,16 +180,28 @@ async function killPrimary({ cluster }: Scene): Promise<void> {
   await cluster.settled();
 }
 
-/** Returns the primary and the process of its command, once that hangs. */
-async function untilHanging(scene: Scene, mode: keyof typeof MODES): Promise<[PgNode, number]> {
+/** Waits until one run of the command hangs, and returns its process. Later runs work. */
+async function untilHanging(scene: Scene, mode: keyof typeof MODES): Promise<{ primary: PgNode; commandPid: number }> {
   await setMode(scene.root, mode);
   await writeSegments(scene);
-  const found = await until(async (): Promise<[PgNode, number]> => {
+  const found = await until(async () => {
     const { primary } = await scene.cluster.settled();
-    return [primary, present(primary.processes().find((pid) => commandLineOf(pid).startsWith(HANG)), "the command")];
+    const commandPid = present(primary.processes().find((pid) => commandLineOf(pid).startsWith(HANG)), "the command");
+    return { primary, commandPid };
   }, { what: "the command hangs" });
   await setMode(scene.root, "works");
   return found;
+}
+
+/** Deletes a standby's data and backlog, and returns it once it has been cloned again. */
+async function recloneStandby({ cluster }: Scene): Promise<PgNode> {
+  const standby = present((await cluster.standbys())[0], "a standby");
+  await standby.kill();
+  await removeIfExists(standby.dataDir);
+  await removeIfExists(join(standby.agent.directory, "wal_backlog"));
+  standby.restart();
+  await until(() => standby.query("select"), { what: "the standby is cloned", timeoutMs: BACKUP_WAIT_MS });
+  return standby;
 }
 
 /** Prints the longest time without an acknowledged row during a change. */
@@ -181,15 +216,13 @@ async function printDowntime({ ledger }: Scene, what: string, change: () => Prom
   console.log(`${what}: no writes for ${Math.round(gapMs)} ms`);
 }
 
+/** Checks that a restored server has every acknowledged row. */
 async function assertHasLedger({ ledger }: Scene, session: WireConnection): Promise<void> {
   const { rows } = await session.query("select writer || '.' || number from ledger", BACKUP_WAIT_MS);
   const restored = new Set(rows.flat());
-  assertEquals(
-    ledger.rows().filter(({ outcome, writer, number }) =>
-      outcome === "acknowledged" && !restored.has(`${writer}.${number}`)
-    ),
-    [],
-  );
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
+  const lost = acknowledged.filter(({ writer, number }) => !restored.has(`${writer}.${number}`));
+  assertEquals(lost, []);
 }
 
 /** Starts a cluster with `command` as its `archive_command`, and runs the steps until one fails. */
@@ -203,63 +236,63 @@ async function runSteps(
   const parameters = { archive_mode: "on", archive_command: `. ${root}/mode && ${command}`, wal_keep_size: "0" };
   await withPgCluster({ flags, parameters, hba: [REPLICATION_RULE] }, async (cluster) => {
     await using ledger = startLedger({ hosts: cluster.hosts(), writers: 1, everyMs: 20 });
-    const scene = { cluster, ledger, root, first: await currentSegment(cluster) };
-    for (const [name, run] of steps) {
-      assert(await t.step(name, async () => void await run(scene)), `Not tried: what follows "${name}"`);
-    }
+    const scene = { cluster, ledger, root, firstSegment: await currentSegment(cluster) };
+    const step = orderedSteps(t);
+    for (const [name, run] of steps) await step(name, () => run(scene));
 
-    assert(!/code=archive_command_wal_missing|code=archive_wal_missing/.test(cluster.output()));
+    await step("no node has logged missing WAL", () => {
+      assertNotMatch(cluster.output(), /code=archive_command_wal_missing|code=archive_wal_missing/);
+    });
   });
 }
 
 const PRIMARY_CHANGES: readonly Step[] = [
-  ["archives the backlog after a failover", async (scene) => {
+  ["the backlog is archived after a failover", async (scene) => {
     await buildBacklog(scene);
-    await printDowntime(scene, "Failover, command fails", () => killPrimary(scene));
+
+    await printDowntime(scene, "Failover, command fails", () => failOver(scene));
+
     await untilFullyArchived(scene);
   }],
-  ["archives the backlog after a switchover", async (scene) => {
+  ["the backlog is archived after a switchover", async (scene) => {
     await buildBacklog(scene);
+
     await printDowntime(scene, "Switchover, command fails", () => switchOver(scene));
+
     await untilFullyArchived(scene);
   }],
-  ["archives the backlog after a switchover and a failover in a row", async (scene) => {
+  ["the backlog is archived after two changes of primary in a row", async (scene) => {
     await buildBacklog(scene);
+
     await switchOver(scene);
     await writeSegments(scene);
-    await killPrimary(scene);
+    await failOver(scene);
+
     await untilFullyArchived(scene);
   }],
-  ["archives the backlog after a switchover to a node that was cloned since", async (scene) => {
+  ["the backlog is archived after a switchover to a node that was cloned since", async (scene) => {
     await buildBacklog(scene);
-    const [clone] = await scene.cluster.standbys();
-    assert(clone);
-
-    await clone.kill();
-    await removeIfExists(clone.dataDir);
-    await removeIfExists(join(clone.agent.directory, "wal_backlog"));
-    clone.restart();
-    await until(() => clone.query("select"), { what: "the standby is cloned", timeoutMs: BACKUP_WAIT_MS });
+    const clone = await recloneStandby(scene);
 
     await switchOver(scene, clone);
+
     await untilFullyArchived(scene);
   }],
-  ["a hanging command does not delay a switchover", async (scene) => {
-    const [primary, pid] = await untilHanging(scene, "hangs");
+  ["a switchover terminates a hanging command instead of waiting for it", async (scene) => {
+    const { primary, commandPid } = await untilHanging(scene, "hangs");
     const archiver = await onPrimary(scene.cluster, "select pid from pg_stat_activity where backend_type = 'archiver'");
 
     await printDowntime(scene, "Switchover, command hangs", () => switchOver(scene));
 
-    assert(!primary.processes().includes(pid));
-    // A stop that runs into its deadline kills the postmaster, which then logs nothing.
-    assertMatch(
-      await runAsNodeUser("sh", "-c", `cat ${primary.agent.directory}/run/server.log*`),
-      new RegExp(`archiver process \\(PID ${archiver}\\) was terminated`),
-    );
-    await untilFullyArchived(scene);
+    assertEquals(primary.processes().includes(commandPid), false);
+    // A stop that had waited until its deadline would have killed the postmaster, which then logs nothing.
+    const serverLog = await runAsNodeUser("sh", "-c", `cat ${primary.agent.directory}/run/server.log*`);
+    assertMatch(serverLog, new RegExp(`archiver process \\(PID ${archiver}\\) was terminated`));
   }],
-  ["a hanging command does not delay a failover", async (scene) => {
-    const [primary, pid] = await untilHanging(scene, "hangs");
+  ["the next primary archives what the hanging command has left", untilFullyArchived],
+  ["a hanging command is terminated after a crash of the postmaster", async (scene) => {
+    const { primary, commandPid } = await untilHanging(scene, "hangs");
+    // An epoch is one primary's term of office.
     const { epoch } = await scene.cluster.untilWritable();
 
     await printDowntime(scene, "Crash of the postmaster, command hangs", () => {
@@ -268,69 +301,77 @@ const PRIMARY_CHANGES: readonly Step[] = [
     });
     await scene.cluster.settled();
 
-    assert(!primary.processes().includes(pid));
-    await untilFullyArchived(scene);
+    assertEquals(primary.processes().includes(commandPid), false);
   }],
+  ["the archive is complete after that crash", untilFullyArchived],
 ];
 
+async function untilBacklogsEmpty({ cluster }: Scene): Promise<void> {
+  await until(async () => {
+    for (const { agent } of cluster.nodes) assertEquals(await listNames(join(agent.directory, "wal_backlog")), []);
+  }, { what: "the backlogs are empty" });
+}
+
+const SKIP_NOTE = HAS_PGBACKREST ? "" : " (skipped: pgbackrest is not installed)";
+
 Deno.test({
-  name: `archive_command with pgBackRest, and no pgraft repository${
-    HAS_PGBACKREST ? "" : " (skipped: pgbackrest is not installed)"
-  }`,
+  name: `archive_command with pgBackRest, and no pgraft repository${SKIP_NOTE}`,
   ignore: !HAS_PGBACKREST,
 }, async (t) => {
   await using repository = await createTestRepository();
   const { root } = repository;
-  const tool = await configurePgBackRest(root);
-  await runSteps(t, { root, flags: {} }, tool.archiveCommand, [
-    ["takes a base backup", ({ cluster }) =>
+  const pgBackRest = await configurePgBackRest(root);
+
+  await runSteps(t, { root, flags: {} }, pgBackRest.archiveCommand, [
+    ["pgBackRest takes a base backup", ({ cluster }) =>
       until(async () => {
         const { primary } = await cluster.settled();
-        await tool.runOn(primary, "stanza-create");
-        await tool.runOn(primary, "backup");
+        await pgBackRest.runOn(primary, "stanza-create");
+        await pgBackRest.runOn(primary, "backup");
       }, { what: "pgBackRest makes a backup", longestPauseMs: 1000 })],
     ...PRIMARY_CHANGES,
-    ["leaves no backlog on the nodes", ({ cluster }) =>
-      until(async () => {
-        for (const { agent } of cluster.nodes) {
-          assertEquals(await listNames(join(agent.directory, "wal_backlog")), []);
-        }
-      }, { what: "the backlogs are empty" })],
-    [
-      "verifies its archive, and restores each acknowledged row",
-      async (scene) => {
-        await scene.ledger.stop();
-        await untilFullyArchived(scene);
+    ["no backlog is left on the nodes", untilBacklogsEmpty],
+    ["pgBackRest finds its archive intact", async (scene) => {
+      await scene.ledger.stop();
+      await untilFullyArchived(scene);
 
-        assertMatch(await tool.run("verify", "--output=text", "--verbose"), /^status: ok/m);
+      const report = await pgBackRest.run("verify", "--output=text", "--verbose");
 
-        const copy = join(root, "copy");
-        await tool.run("restore", `--pg1-path=${copy}`);
-        await withRecoveredCopy(copy, (session) => assertHasLedger(scene, session));
-      },
-    ],
+      assertMatch(report, /^status: ok/m);
+    }],
+    ["pgBackRest restores every acknowledged row", async (scene) => {
+      const copy = join(root, "copy");
+
+      await pgBackRest.run("restore", `--pg1-path=${copy}`);
+
+      await withRecoveredCopy(copy, (session) => assertHasLedger(scene, session));
+    }],
   ]);
 });
 
 async function skipsRejectedDuplicate(scene: Scene): Promise<void> {
   // The command stores a file but never reports success, so the next primary offers that file again.
   await untilHanging(scene, "hangsAfterwards");
-  await switchOver(scene);
-  await untilFullyArchived(scene);
 
+  await switchOver(scene);
+
+  await untilFullyArchived(scene);
+}
+
+async function givesUpRejectedDuplicate(scene: Scene): Promise<void> {
   await until(async () => {
     await untilFullyArchived(scene);
-    // pgraft logs this when it stops retrying the file.
     return /code=archive_command_file_rejected/.exec(scene.cluster.output());
   }, { what: "the duplicate is given up", timeoutMs: BACKUP_WAIT_MS });
 }
 
 async function keepsWalWhileCommandFails(scene: Scene): Promise<void> {
   await buildBacklog(scene);
+  // Now the repository has these segments, and only the command lacks them.
   await untilRestorable(scene.cluster);
 
   await writeSegments(scene);
-  await killPrimary(scene);
+  await failOver(scene);
 
   await untilFullyArchived(scene);
 }
@@ -350,12 +391,14 @@ async function keepsWalWhileRepositoryIsBlocked(scene: Scene, repository: TestRe
 
 Deno.test("an archive_command that rejects duplicates, alongside a pgraft repository", async (t) => {
   await using repository = await createTestRepository();
-  const [repo, copy] = [join(repository.root, "repo"), join(repository.root, "copy")];
+  const repo = join(repository.root, "repo");
+  const copy = join(repository.root, "copy");
   await runAsNodeUser("mkdir", repo);
+  // Fails if the file exists. Otherwise it copies it under a temporary name, the PID of the shell, and renames it.
   const command = `test ! -f ${repo}/%f && cp %p ${repo}/$$ && mv ${repo}/$$ ${repo}/%f`;
 
   await runSteps(t, repository, command, [
-    ["takes a base backup for each archive", async ({ cluster }) => {
+    ["a base backup is taken for each archive", async ({ cluster }) => {
       await untilRestorable(cluster);
       const { primary } = await cluster.settled();
       await runAsNodeUser(
@@ -367,6 +410,7 @@ Deno.test("an archive_command that rejects duplicates, alongside a pgraft reposi
       );
     }],
     ["archiving continues after the command rejects a duplicate", skipsRejectedDuplicate],
+    ["pgraft logs that it stops offering the duplicate", givesUpRejectedDuplicate],
     ["checkpoints remove no WAL while the command fails", keepsWalWhileCommandFails],
     [
       "checkpoints remove no WAL while the repository is blocked",

@@ -1,10 +1,14 @@
 /**
- * Tests that pgraft notices lost and corrupted objects in the backup repository, and repairs or reports them.
- * `untilRestorable()` waits until the archive covers the present, and returns the output of `backup list`.
+ * Tests that pgraft notices lost and corrupted objects in the backup repository, and repairs or reports them. The steps
+ * of a test share its cluster, and run in order.
+ *
+ * The repository holds the cluster's archive: WAL objects, metadata, and base backups in numbered parts. A backup
+ * without a `parent` is a full one. A preview is a temporary read-only server that is restored from the archive.
+ * `untilRestorable()` waits until the archive has every commit, and returns the output of `backup list`.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames, pathExists, present } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
@@ -22,17 +26,19 @@ import {
   type TestRepository,
   untilBackups,
   untilRestorable,
-  withPreview,
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
+import { orderedSteps, type Step } from "../ordered_steps.ts";
+import { EXIT_FAILURE, FIRST_PART, NO_SCHEDULED_VERIFY, queryPreview } from "./support.ts";
 
-const corruptionInHealthMessage = (nodeId: number, path: string): RegExp =>
-  new RegExp(`Needs attention.*node${nodeId}: .*${path}`, "s");
-
-const FAST_AUDITS = { "backup-audit-interval": "2s", "backup-test-interval": "0" };
+/** An audit compares the repository's objects with what the cluster has uploaded. */
+const FAST_AUDITS = { "backup-audit-interval": "2s", ...NO_SCHEDULED_VERIFY };
+const SECOND_PART = "00000001";
+const PAGE_BYTES = 8192;
+const COLD_ROWS = 5000;
 /** The number of archiver rounds that must pass without an upload. */
 const IDLE_ROUNDS = 5;
 
@@ -41,90 +47,136 @@ async function archiveOf(cluster: PgCluster, repository: TestRepository): Promis
   return join(repository.path, present((await untilRestorable(cluster)).archive, "an archive").id);
 }
 
-async function uploadsNothingWhileIdle(cluster: PgCluster): Promise<void> {
+/** Waits until the archive's time has advanced for several rounds while its LSN has not. */
+async function untilIdle(cluster: PgCluster): Promise<void> {
   const timesByLsn = new Map<string, Set<number | null>>();
   await untilBackups(cluster, "the archived time advances while the archived LSN does not", ({ archive }) => {
-    const times = timesByLsn.get(archive?.lsn ?? "") ?? new Set();
-    timesByLsn.set(archive?.lsn ?? "", times.add(archive?.archived_at_ms ?? null));
+    const lsn = archive?.lsn ?? "";
+    const times = timesByLsn.get(lsn) ?? new Set();
+    times.add(archive?.archived_at_ms ?? null);
+    timesByLsn.set(lsn, times);
     return times.size > IDLE_ROUNDS;
   });
+}
 
-  const before = (await untilRestorable(cluster)).archive?.lsn;
-  // Such a commit has no record but its own and a message, like a probe.
-  await onPrimary(cluster, "select pg_logical_emit_message(true, 'tenant', '')");
-  assert((await untilRestorable(cluster)).archive?.lsn !== before);
+async function idleSteps(cluster: PgCluster, step: Step): Promise<void> {
+  // pgraft keeps probing the primary with commits that contain only a logical message.
+  await step("no WAL is uploaded while the only commits are pgraft's probes", () => untilIdle(cluster));
+
+  await step("a user's commit is uploaded even if it looks like a probe", async () => {
+    const before = await untilRestorable(cluster);
+
+    await onPrimary(cluster, "select pg_logical_emit_message(true, 'tenant', '')");
+
+    const after = await untilRestorable(cluster);
+    assertNotEquals(after.archive?.lsn, before.archive?.lsn);
+  });
+}
+
+async function newestFileIn(folder: string): Promise<string> {
+  return join(folder, present((await listNames(folder)).sort().at(-1), "an object"));
+}
+
+async function hasReuploadedWal(archive: string): Promise<boolean> {
+  // A WAL object that is uploaded again gets this prefix.
+  return (await listWalKeys(archive)).some((key) => key.startsWith("wal/00000000-"));
 }
 
 async function reuploadsLostObjects(cluster: PgCluster, repository: TestRepository): Promise<void> {
-  const root = await archiveOf(cluster, repository);
+  const archive = await archiveOf(cluster, repository);
   await finishSegments(cluster, 1);
   await untilRestorable(cluster);
+  const metadataFolders = [
+    join(repository.path, "archives"),
+    join(archive, "catalog"),
+    join(archive, "history"),
+    join(archive, "wal-index"),
+  ];
+  const metadata = await Promise.all(metadataFolders.map(newestFileIn));
+  const secondNewestWal = present((await listWalKeys(archive)).at(-2), "a WAL object");
 
-  const newestIn = async (folder: string): Promise<string> =>
-    join(folder, present((await listNames(folder)).sort().at(-1), "an object"));
-  const files = await Promise.all(
-    [join(repository.path, "archives"), join(root, "catalog"), join(root, "history"), join(root, "wal-index")].map(
-      newestIn,
-    ),
-  );
-  const wal = present((await listWalKeys(root)).at(-2), "a WAL object");
+  for (const file of [...metadata, join(archive, secondNewestWal)]) await Deno.remove(file);
 
-  for (const file of [...files, join(root, wal)]) await Deno.remove(file);
-
-  await until(
-    async () =>
-      (await Promise.all(files.map(pathExists))).every(Boolean) &&
-        // A WAL object that is uploaded again gets this prefix.
-        (await listWalKeys(root)).some((key) => key.startsWith("wal/00000000-")) || null,
-    { what: "all objects are uploaded again", timeoutMs: BACKUP_WAIT_MS },
-  );
-
+  await until(async () => {
+    const hasMetadata = (await Promise.all(metadata.map(pathExists))).every(Boolean);
+    return hasMetadata && await hasReuploadedWal(archive) || null;
+  }, { what: "all objects are uploaded again", timeoutMs: BACKUP_WAIT_MS });
   await runBackupCtl(cluster, "verify");
 }
 
-async function keepsABackup(cluster: PgCluster): Promise<void> {
-  await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#keep"));
-  assertMatch(await runCtl(cluster, "backup list"), BACKUP.listedAsKept);
+/** Begins and ends with one intact backup. */
+async function lostPartSteps(cluster: PgCluster, repository: TestRepository, step: Step): Promise<void> {
+  const { id } = present((await untilRestorable(cluster)).backups[0], "a backup");
 
-  await runCtl(cluster, "backup keep end-of-year --off");
-  assertEquals((await untilRestorable(cluster)).backups.at(-1)?.is_kept, false);
+  const status = await step("a full backup follows the loss of a backup's part", async () => {
+    await Deno.remove(join(await archiveOf(cluster, repository), `base/${id}/${FIRST_PART}`));
+
+    const status = await untilBackups(cluster, "a new backup is taken", ({ backups }) => backups.length === 2);
+
+    const [_damaged, replacement] = status.backups;
+    assertEquals(replacement?.parent, null);
+    assertEquals(replacement?.damage, null);
+    return status;
+  });
+
+  await step("the lost part is reported", () => {
+    const [damaged] = status.backups;
+
+    assertMatch(damaged?.damage ?? "", new RegExp(`${FIRST_PART} is missing`));
+    assertMatch(status.warnings.join(), /Part of the recovery window cannot be restored/);
+  });
+
+  await step("deleting the damaged backup clears the warning", async () => {
+    await runCtl(cluster, `backup delete ${id} --yes`);
+
+    await untilBackups(cluster, "the warning clears", ({ warnings }) => warnings.length === 0);
+  });
 }
 
-async function takesFullBackupAfterLostPart(cluster: PgCluster, repository: TestRepository): Promise<void> {
-  const [first] = (await untilRestorable(cluster)).backups;
-  // The parts of a base backup are numbered from 00000000.
-  await Deno.remove(join(await archiveOf(cluster, repository), `base/${first?.id}/00000000`));
-
-  const { backups, warnings } = await untilBackups(cluster, "a new backup is taken", (now) => now.backups.length === 2);
-  assertMatch(backups[0]?.damage ?? "", /00000000 is missing/);
-  assertEquals([backups[1]?.parent, backups[1]?.damage], [null, null]);
-  assertMatch(warnings.join(), /Part of the recovery window cannot be restored/);
-
-  await runCtl(cluster, `backup delete ${first?.id} --yes`);
-  await untilBackups(cluster, "the warning clears", (now) => now.warnings.length === 0);
-}
-
-async function findsADamagedPart(cluster: PgCluster, repository: TestRepository): Promise<void> {
+/** Begins and ends with one intact backup. */
+async function corruptedPartSteps(cluster: PgCluster, repository: TestRepository, step: Step): Promise<void> {
   const { id } = present((await untilRestorable(cluster)).backups.at(-1), "a backup");
-  await Deno.writeTextFile(join(await archiveOf(cluster, repository), `base/${id}/00000001`), "rot");
 
-  assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, BACKUP.partDamagedOrForged);
+  await step("a test restore detects a corrupted part", async () => {
+    await Deno.writeTextFile(join(await archiveOf(cluster, repository), `base/${id}/${SECOND_PART}`), "rot");
 
-  await untilBackups(
-    cluster,
-    "a full backup follows",
-    ({ backups }) => backups.at(-1)?.id !== id && !backups.at(-1)?.parent,
-  );
+    const { err } = await tryCtl(cluster, "backup verify -t 240");
 
-  await untilRestorable(cluster);
-  await runCtl(cluster, `backup delete ${id} --yes`);
+    assertMatch(err, BACKUP.partDamagedOrForged);
+  });
+
+  await step("a full backup replaces the corrupted one", async () => {
+    await untilBackups(cluster, "a full backup follows", ({ backups }) => {
+      const newest = backups.at(-1);
+      return newest?.id !== id && !newest?.parent;
+    });
+
+    await untilRestorable(cluster);
+    await runCtl(cluster, `backup delete ${id} --yes`);
+  });
+}
+
+async function expirySteps(cluster: PgCluster, step: Step): Promise<void> {
+  await step("a backup can be exempted from expiry", async () => {
+    // The documentation's commands create and keep a backup named end-of-year.
+    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#keep"));
+
+    assertMatch(await runCtl(cluster, "backup list"), BACKUP.listedAsKept);
+  });
+
+  await step("that exemption can be withdrawn", async () => {
+    await runCtl(cluster, "backup keep end-of-year --off");
+
+    const { backups } = await untilRestorable(cluster);
+    assertEquals(backups.at(-1)?.is_kept, false);
+  });
 }
 
 /** Returns the path of a new table's file, which no node will write again. */
 async function createColdTable(cluster: PgCluster, name: string): Promise<string> {
   const path = await onPrimary(
     cluster,
-    `create table ${name} with (autovacuum_enabled = off) as select generate_series(1, 5000) as id`,
+    `create table ${name} with (autovacuum_enabled = off) as select generate_series(1, ${COLD_ROWS}) as id`,
     `vacuum freeze ${name}`,
     "checkpoint",
     `select pg_relation_filepath('${name}')`,
@@ -137,119 +189,153 @@ async function createColdTable(cluster: PgCluster, name: string): Promise<string
   return path;
 }
 
-async function ignoresCorruptStandbys(cluster: PgCluster): Promise<void> {
+/** Overwrites a range of a file with one byte value. */
+async function overwrite(file: string, { from, to, byte }: { from: number; to: number; byte: number }): Promise<void> {
+  const bytes = await Deno.readFile(file);
+  await Deno.writeFile(file, bytes.fill(byte, from, to));
+}
+
+async function corruptStandbySteps(cluster: PgCluster, step: Step): Promise<void> {
   const path = await createColdTable(cluster, "cold");
   const { primary } = await cluster.settled();
-
   for (const { dataDir } of await cluster.standbys()) {
     // Zeros are a valid page, so no checksum would reveal this.
-    const pageBytes = 8192;
-    await Deno.writeFile(join(dataDir, path), (await Deno.readFile(join(dataDir, path))).fill(0, 0, pageBytes));
+    await overwrite(join(dataDir, path), { from: 0, to: PAGE_BYTES, byte: 0 });
   }
 
-  await runBackupCtl(cluster, "create");
-  await runBackupCtl(cluster, "verify");
+  const { health } = await step("a backup runs on the primary, but its test restore on a standby", async () => {
+    await runBackupCtl(cluster, "create");
+    await runBackupCtl(cluster, "verify");
 
-  const { jobs, health } = await untilRestorable(cluster);
-  // The backup ran on the primary, and the test restore did not.
-  assertEquals(jobs.slice(-2).map(({ node_id }) => node_id === primary.id), [true, false]);
-  assertEquals(health?.problems, []);
-  await withPreview(primary, "pgraft ctl backup restore --time latest", async (session) => {
-    assertEquals((await session.query("select count(*) from cold")).rows, [["5000"]]);
+    const status = await untilRestorable(cluster);
+    const [backupJob, testJob] = status.jobs.slice(-2);
+    assertEquals(backupJob?.node_id, primary.id);
+    assertNotEquals(present(testJob, "a test restore").node_id, primary.id);
+    return status;
   });
 
+  await step("corruption on the standbys does not get into that backup", async () => {
+    const rows = await queryPreview(primary, "pgraft ctl backup restore --time latest", "select count(*) from cold");
+
+    assertEquals(rows, [[String(COLD_ROWS)]]);
+    assertEquals(health?.problems, []);
+  });
+
+  // A corrupted standby will become the primary.
   await onPrimary(cluster, "drop table cold");
 }
 
-async function takesAFullBackupAfterASwitchover(cluster: PgCluster): Promise<void> {
-  const { jobs } = await untilRestorable(cluster);
+async function switchoverSteps(cluster: PgCluster, step: Step): Promise<void> {
+  const newPrimary = await step("a switchover triggers no backup", async () => {
+    const { jobs: jobsBefore } = await untilRestorable(cluster);
 
-  await runCtl(cluster, "switchover --yes");
-  const { primary } = await cluster.settled();
+    await runCtl(cluster, "switchover --yes");
+    const { primary } = await cluster.settled();
 
-  for (let round = 0; round < IDLE_ROUNDS; round++) assertEquals((await untilRestorable(cluster)).jobs, jobs);
+    for (let round = 0; round < IDLE_ROUNDS; round++) assertEquals((await untilRestorable(cluster)).jobs, jobsBefore);
+    return primary;
+  });
 
-  await runBackupCtl(cluster, "create");
-  await runBackupCtl(cluster, "create");
-  const [first, second] = (await untilRestorable(cluster)).backups.slice(-2);
-  assertEquals([first?.node_id, first?.parent, second?.parent], [primary.id, null, first?.id]);
+  await step("only the first backup of the new primary is a full one", async () => {
+    await runBackupCtl(cluster, "create");
+    await runBackupCtl(cluster, "create");
+
+    const [first, second] = (await untilRestorable(cluster)).backups.slice(-2);
+    assertEquals(first?.node_id, newPrimary.id);
+    assertEquals(first?.parent, null);
+    assertEquals(second?.parent, first?.id);
+  });
 }
 
-async function marksABackupWithACorruptPage(cluster: PgCluster): Promise<void> {
+async function corruptPageSteps(cluster: PgCluster, step: Step): Promise<void> {
   const path = await createColdTable(cluster, "rot");
   const { primary } = await cluster.settled();
-  const file = join(primary.dataDir, path);
-  // Overwrite four bytes of the first page, which invalidates its checksum.
-  await Deno.writeFile(file, (await Deno.readFile(file)).fill(7, 8000, 8004));
+  // Any change within the first page invalidates its checksum.
+  await overwrite(join(primary.dataDir, path), { from: 8000, to: 8004, byte: 7 });
 
-  assertMatch(await runBackupCtl(cluster, "create"), /is complete, but contains a corrupt page/);
-  assertMatch((await untilRestorable(cluster)).backups.at(-1)?.bad_page ?? "", new RegExp(path));
-  assertMatch((await tryCtl(cluster, "health")).out, corruptionInHealthMessage(primary.id, path));
+  await step("a corrupt page on the primary marks the backup", async () => {
+    const output = await runBackupCtl(cluster, "create");
 
-  // The new primary's file is intact.
-  await runCtl(cluster, "switchover --yes");
-  await runBackupCtl(cluster, "create");
-  const { backups, health } = await untilRestorable(cluster);
-  assertEquals([backups.at(-1)?.parent, backups.at(-1)?.bad_page, health?.problems], [null, null, []]);
+    assertMatch(output, /is complete, but contains a corrupt page/);
+    const { backups } = await untilRestorable(cluster);
+    assertMatch(backups.at(-1)?.bad_page ?? "", new RegExp(path));
+  });
+
+  await step("health names the node and the file of that page", async () => {
+    const { out } = await tryCtl(cluster, "health");
+
+    assertMatch(out, new RegExp(`Needs attention.*node${primary.id}: .*${path}`, "s"));
+  });
+
+  await step("a full backup of an intact new primary clears the problem", async () => {
+    await runCtl(cluster, "switchover --yes");
+    await runBackupCtl(cluster, "create");
+
+    const { backups, health } = await untilRestorable(cluster);
+    assertEquals(backups.at(-1)?.parent, null);
+    assertEquals(backups.at(-1)?.bad_page, null);
+    assertEquals(health?.problems, []);
+  });
 }
 
 Deno.test("the backup status reflects the contents of the repository", async (t) => {
+  const step = orderedSteps(t);
   await using repository = await createTestRepository();
   await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...FAST_AUDITS } }, async (cluster) => {
     await untilRestorable(cluster);
-    await t.step(
-      "no WAL is uploaded while the only commits are pgraft's probes",
-      () => uploadsNothingWhileIdle(cluster),
-    );
-    await t.step("lost metadata and recent WAL are uploaded again", () => reuploadsLostObjects(cluster, repository));
-    await t.step(
-      "a lost part is reported, and the next backup is full",
-      () => takesFullBackupAfterLostPart(cluster, repository),
-    );
-    await t.step(
-      "a test restore detects a corrupted part, and a full backup follows",
-      () => findsADamagedPart(cluster, repository),
-    );
-    await t.step("a backup can be exempted from expiry", () => keepsABackup(cluster));
-    await t.step("backups run on the primary, and restore tests on a standby", () => ignoresCorruptStandbys(cluster));
-    await t.step(
-      "a switchover triggers no backup, and the next one is full",
-      () => takesAFullBackupAfterASwitchover(cluster),
-    );
-    await t.step("a corrupt page marks the backup and fails health", () => marksABackupWithACorruptPage(cluster));
+
+    await idleSteps(cluster, step);
+    await step("lost metadata and recent WAL are uploaded again", () => reuploadsLostObjects(cluster, repository));
+    await lostPartSteps(cluster, repository, step);
+    await corruptedPartSteps(cluster, repository, step);
+    await expirySteps(cluster, step);
+    await corruptStandbySteps(cluster, step);
+    await switchoverSteps(cluster, step);
+    await corruptPageSteps(cluster, step);
   });
 });
 
-Deno.test("a restore fails at a corrupted WAL object only if it needs it, and --allow-short stops before it", async () => {
+/** Archives one row of `notes` intact, and a second in corrupted WAL objects. Returns an LSN between the two. */
+async function corruptWalAfterFirstRow(cluster: PgCluster, repository: TestRepository): Promise<string> {
+  await untilRestorable(cluster);
+  await onPrimary(cluster, "create table notes as select 1 as id");
+  const { archive } = await untilRestorable(cluster);
+  const root = await archiveOf(cluster, repository);
+  const intactKeys = await listWalKeys(root);
+
+  await onPrimary(cluster, "insert into notes values (2)");
+  await untilRestorable(cluster);
+  for (const key of await listWalKeys(root)) {
+    if (!intactKeys.includes(key)) await Deno.writeTextFile(join(root, key), "rot");
+  }
+  return archive?.lsn ?? "";
+}
+
+Deno.test("a restore from an archive with corrupted WAL", async (t) => {
+  const step = orderedSteps(t);
   await using repository = await createTestRepository();
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, "backup-test-interval": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
   await withPgCluster({ flags, size: 1 }, async (cluster) => {
-    await untilRestorable(cluster);
-    await onPrimary(cluster, "create table notes as select 1 as id");
-    const { archive } = await untilRestorable(cluster);
-    const root = await archiveOf(cluster, repository);
-    const before = await listWalKeys(root);
-
-    // Corrupt every WAL object that was uploaded after the second row.
-    await onPrimary(cluster, "insert into notes values (2)");
-    await untilRestorable(cluster);
-    for (const name of await listWalKeys(root)) {
-      if (!before.includes(name)) await Deno.writeTextFile(join(root, name), "rot");
-    }
-
     const node = cluster.node(1);
-    const countRestoredRows = (recoveryTarget: string): Promise<string | undefined> =>
-      withPreview(
-        node,
-        `pgraft restore --preview --to ${recoveryTarget}`,
-        async (session) => (await session.query("select count(*) from notes")).rows[0]?.[0] ?? "",
-      );
+    const lastIntactLsn = await corruptWalAfterFirstRow(cluster, repository);
+    const countNotes = "select count(*) from notes";
 
-    assertEquals(await countRestoredRows(archive?.lsn ?? ""), "1");
-    assertMatch(
-      await runWithNodeFlags(flagsOfNode(node), "pgraft restore --preview --to latest", 1),
-      /is corrupted.*--allow-short/,
-    );
-    assertEquals(await countRestoredRows("latest --allow-short"), "1");
+    await step("succeeds if its target is before the corruption", async () => {
+      const rows = await queryPreview(node, `pgraft restore --preview --to ${lastIntactLsn}`, countNotes);
+
+      assertEquals(rows, [["1"]]);
+    });
+
+    await step("fails if it needs the corrupted WAL", async () => {
+      const output = await runWithNodeFlags(flagsOfNode(node), "pgraft restore --preview --to latest", EXIT_FAILURE);
+
+      assertMatch(output, /is corrupted.*--allow-short/);
+    });
+
+    await step("stops before the corruption with --allow-short", async () => {
+      const rows = await queryPreview(node, "pgraft restore --preview --to latest --allow-short", countNotes);
+
+      assertEquals(rows, [["1"]]);
+    });
   });
 });

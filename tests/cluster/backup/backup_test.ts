@@ -1,3 +1,12 @@
+/**
+ * Follows a cluster of three nodes from its first backup to a full restore. The steps share it, and run in order.
+ *
+ * A repository holds an archive for each cluster: its base backups and WAL, signed with the backup key. A preview is a
+ * temporary read-only server that is restored from it. `untilRestorable()` waits until the archive has every commit,
+ * and returns the status of the backups. `docBlock()` takes a command from the documentation, with replacements.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { dirname } from "node:path";
 import { pathExists, present } from "../../../base/mod.ts";
@@ -20,30 +29,47 @@ import {
 import { forgeObject, untilKeys } from "../../kits/postgres/forgery_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { type ClusterStep, LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 import { CONTENT_QUERY, losesTheSite, makesIncrementalBackup } from "./steps.ts";
+import { EXIT_FAILURE } from "./support.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-
 import { RESTORE } from "../../wording/patterns/restore.ts";
 
-const signedWithReplacedKeyMessage = (backup: string): RegExp => new RegExp(`${backup} uses the retired key .* forged`);
+async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
+  const { jobs } = await untilBackups(
+    cluster,
+    "a test restore has ended",
+    ({ jobs }) => jobs.some(({ kind, state }) => kind === "test" && /done|failed/.test(state)),
+  );
 
-async function recoversDroppedTable(cluster: PgCluster): Promise<void> {
+  assertMatch(jobs.at(-1)?.text ?? "", /\d{4} page checksums were verified/);
+}
+
+async function listsTheTestedBackup(cluster: PgCluster): Promise<void> {
+  const listing = await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#list"));
+
+  assertMatch(listing, /Restorable to .* ago, tested .* ago[^]* full /);
+}
+
+/** Creates the table orders with seven rows, and drops it. Returns a time at which it existed. */
+async function createAndDropOrders(cluster: PgCluster): Promise<string> {
   await onPrimary(
     cluster,
     "create table orders as select generate_series(1, 7) as id",
     "alter table orders owner to app; grant create on schema public to app",
   );
   const { archive } = await untilRestorable(cluster);
-
   await onPrimary(cluster, "drop table orders");
   await untilRestorable(cluster);
+  return new Date(archive?.archived_at_ms ?? 0).toISOString();
+}
 
+async function recoversDroppedTable(cluster: PgCluster): Promise<void> {
+  const beforeDrop = await createAndDropOrders(cluster);
   const node = cluster.node(2);
-  const restoreCommand = docBlock("docs/runbooks/point-in-time-recovery.md#rescue", {
-    "14:05:30": new Date(archive?.archived_at_ms ?? 0).toISOString(),
-  });
+  const restoreCommand = docBlock("docs/runbooks/point-in-time-recovery.md#rescue", { "14:05:30": beforeDrop });
+
   await withPreview(node, restoreCommand, async (session, socketDir) => {
     await assertRejects(() => session.query("delete from orders"), Error, "read-only");
     const copyBack = docBlock("docs/runbooks/point-in-time-recovery.md#copy-back", {
@@ -55,124 +81,167 @@ async function recoversDroppedTable(cluster: PgCluster): Promise<void> {
   });
 
   assertEquals(await onPrimary(cluster, "select count(*) from orders"), "7");
-  assertEquals(await pathExists(`${node.dataDir}.pgraft-preview`), false);
 }
 
-async function refusesBadInput(cluster: PgCluster): Promise<void> {
-  const flags = flagsOfNode(cluster.node(1));
-  for (
-    const [args, expectedError] of [
-      ["--to latest", /Node 1 already has data/],
-      [
-        "--preview --to 2020-01-01T00:00Z",
-        /Cannot restore 2020.* Available recovery windows:\n +archive \S+: \S+Z to \S+Z/,
-      ],
-      [`--preview --to latest --backup-key-file ${cluster.root}/token`, BACKUP.invalidKey],
-    ] as const
-  ) {
-    assertMatch(await runWithNodeFlags(flags, `pgraft restore ${args}`, 1), expectedError);
-  }
-
-  // `whole` is the full backup of an earlier step, and the parent of an incremental one.
-  assertMatch((await tryCtl(cluster, "backup delete whole --yes")).err, /depends on this backup/);
-  assertMatch((await tryCtl(cluster, "backup create whole")).err, /named whole already/);
-  assertMatch((await tryCtl(cluster, `backup setup ${cluster.root}/absent --yes`)).err, /node3: .*mount it/);
+async function hasRemovedThePreview(cluster: PgCluster): Promise<void> {
+  assertEquals(await pathExists(`${cluster.node(2).dataDir}.pgraft-preview`), false);
 }
 
-async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
-  const { jobs } = await untilBackups(
-    cluster,
-    "a test restore has ended",
-    ({ jobs }) => jobs.some(({ kind, state }) => kind === "test" && /done|failed/.test(state)),
-  );
-  assertMatch(jobs.at(-1)?.text ?? "", /\d{4} page checksums were verified/);
-  assertMatch(
-    await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/backups.md#list")),
-    /Restorable to .* ago, tested .* ago[^]* full /,
-  );
+/** Runs a `pgraft restore` on node 1 that must fail, and returns its output. */
+function failedRestore(cluster: PgCluster, args: string): Promise<string> {
+  return runWithNodeFlags(flagsOfNode(cluster.node(1)), `pgraft restore ${args}`, EXIT_FAILURE);
 }
 
-async function distrustsAReplacedKey(cluster: PgCluster, repository: TestRepository): Promise<void> {
-  const { backups } = await untilRestorable(cluster);
-  const [retiredKey] = await untilKeys(cluster, 1);
-
-  await runCtl(cluster, "backup key rotate --yes");
-  await untilBackups(cluster, "a backup has the new key", (now) => now.backups.length > backups.length);
-  await untilKeys(cluster, 2);
-
-  {
-    await using forged = await forgeObject(cluster, repository, "manifest", present(retiredKey, "a key"));
-    assertMatch(
-      (await tryCtl(cluster, "backup verify")).err,
-      signedWithReplacedKeyMessage(forged.name),
-    );
-  }
-
-  await untilBackups(cluster, "another backup replaces it", (now) => now.backups.length > backups.length + 1);
-  await untilRestorable(cluster);
-  await runBackupCtl(cluster, "verify");
+async function ctlError(cluster: PgCluster, command: string): Promise<string> {
+  return (await tryCtl(cluster, command)).err;
 }
 
-/** Follows docs/runbooks/point-in-time-recovery.md on the same machines. */
-async function restoresInPlace(cluster: PgCluster, repository: TestRepository): Promise<void> {
-  await runCtl(cluster, "config set work_mem=7MB");
-  await runBackupCtl(cluster, "create");
-  const { backup_key: key } = await untilRestorable(cluster);
-  const content = await onPrimary(cluster, CONTENT_QUERY);
-  // Fails over while the repository is blocked, and then kills all nodes.
+/** These need the full backup named "whole", which {@linkcode makesIncrementalBackup} has built another one on. */
+const REFUSALS: readonly ClusterStep[] = [
+  ["refuses to restore over a node's data", async (cluster) => {
+    assertMatch(await failedRestore(cluster, "--to latest"), /Node 1 already has data/);
+  }],
+  ["lists the recovery windows if a time is outside them", async (cluster) => {
+    const output = await failedRestore(cluster, "--preview --to 2020-01-01T00:00Z");
 
-  const rows = await losesTheSite(cluster, repository.setBlocked);
+    assertMatch(output, /Cannot restore 2020.* Available recovery windows:\n +archive \S+: \S+Z to \S+Z/);
+  }],
+  ["refuses a file that is not a backup key", async (cluster) => {
+    const output = await failedRestore(cluster, `--preview --to latest --backup-key-file ${cluster.root}/token`);
 
-  const restoreCommand = docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
-    "s3://backups/shop": repository.path,
-    "/media/safe": `${cluster.node(1).agent.directory}.old`,
-  });
-  for (const { agent } of cluster.nodes) {
-    await Deno.rename(agent.directory, `${agent.directory}.old`);
-    if (agent === cluster.node(1).agent) {
-      // Without the backup key, the restore is refused.
-      assertMatch(
-        await runWithNodeFlags([`--config=${agent.configFile}`], "pgraft restore --to latest", 1),
-        /--backup-key-file.*add --unverified/,
-      );
-    }
-    await runWithNodeFlags([`--config=${agent.configFile}`], restoreCommand);
-  }
+    assertMatch(output, BACKUP.invalidKey);
+  }],
+  ["refuses to delete the parent of an incremental backup", async (cluster) => {
+    assertMatch(await ctlError(cluster, "backup delete whole --yes"), /depends on this backup/);
+  }],
+  ["refuses a second backup with the same name", async (cluster) => {
+    assertMatch(await ctlError(cluster, "backup create whole"), /named whole already/);
+  }],
+  ["refuses a repository that its nodes cannot see", async (cluster) => {
+    assertMatch(await ctlError(cluster, `backup setup ${cluster.root}/absent --yes`), /node3: .*mount it/);
+  }],
+];
 
+/** The steps of a rotation of the backup key. */
+function keyRotationSteps(repository: TestRepository): ClusterStep[] {
+  let backupsBefore = 0;
+  let retiredKey: Awaited<ReturnType<typeof untilKeys>>[number] | undefined;
+  return [
+    ["takes a new backup after a key rotation", async (cluster) => {
+      backupsBefore = (await untilRestorable(cluster)).backups.length;
+      [retiredKey] = await untilKeyCount(cluster, { keys: 1 });
+
+      await runCtl(cluster, "backup key rotate --yes");
+
+      await untilBackups(cluster, "a backup has the new key", ({ backups }) => backups.length > backupsBefore);
+      await untilKeyCount(cluster, { keys: 2 });
+    }],
+    ["rejects a manifest that was forged with the retired key", async (cluster) => {
+      await using forged = await forgeObject(cluster, repository, "manifest", present(retiredKey, "a key"));
+
+      const error = await ctlError(cluster, "backup verify");
+
+      assertMatch(error, new RegExp(`${forged.name} uses the retired key .* forged`));
+    }],
+    ["replaces the forged backup with a valid one", async (cluster) => {
+      await untilBackups(cluster, "another backup replaces it", ({ backups }) => backups.length > backupsBefore + 1);
+      await untilRestorable(cluster);
+
+      await runBackupCtl(cluster, "verify");
+    }],
+  ];
+}
+
+function untilKeyCount(cluster: PgCluster, { keys }: { keys: number }): ReturnType<typeof untilKeys> {
+  return untilKeys(cluster, keys);
+}
+
+/** Starts node 1, which has the restored data, and then the others with its new cluster secret. */
+async function startRestoredNodes(cluster: PgCluster): Promise<void> {
   const restored = cluster.node(1);
   restored.restart();
-  for (const node of cluster.nodes.slice(1)) {
+  for (const node of cluster.nodes.filter((node) => node !== restored)) {
     await until(() => handOutSecret(restored.agent, node.agent).then(() => true), { what: "the new secret is copied" });
     node.restart();
   }
   await cluster.settled();
+}
 
-  await assertHasRows(cluster, rows);
-  assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
-  assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
-  assertEquals((await untilRestorable(cluster)).backup_key, key);
+/** The steps that lose all nodes, and then follow docs/runbooks/point-in-time-recovery.md on the same machines. */
+function restoreSteps(repository: TestRepository): ClusterStep[] {
+  let keyBefore: unknown;
+  let contentBefore = "";
+  let archivedRows: Awaited<ReturnType<typeof losesTheSite>> = [];
+  return [
+    [
+      "archives all WAL of a failover during an outage of the repository, before all nodes are lost",
+      async (cluster) => {
+        await runCtl(cluster, "config set work_mem=7MB");
+        await runBackupCtl(cluster, "create");
+        keyBefore = (await untilRestorable(cluster)).backup_key;
+        contentBefore = await onPrimary(cluster, CONTENT_QUERY);
 
-  // The restored cluster has started a second archive. Only its own `ctl` knows which one is meant.
-  const flags = flagsOfNode(cluster.node(1));
-  assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), /several archives/);
-  assertMatch(await runWithNodeFlags(flags, "pgraft ctl backup restore --time latest --dry-run"), RESTORE.possible);
+        archivedRows = await losesTheSite(cluster, repository.setBlocked);
+      },
+    ],
+    ["refuses a restore without the backup key", async (cluster) => {
+      // The key is in the node's directory.
+      const { agent } = cluster.node(1);
+      await Deno.rename(agent.directory, `${agent.directory}.old`);
+
+      const output = await runWithNodeFlags(
+        [`--config=${agent.configFile}`],
+        "pgraft restore --to latest",
+        EXIT_FAILURE,
+      );
+
+      assertMatch(output, /--backup-key-file.*add --unverified/);
+    }],
+    ["is restored with every row from the archive alone", async (cluster) => {
+      const restoreCommand = docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
+        "s3://backups/shop": repository.path,
+        "/media/safe": `${cluster.node(1).agent.directory}.old`,
+      });
+
+      for (const { id, agent } of cluster.nodes) {
+        // The previous step has moved node 1's directory away.
+        if (id !== 1) await Deno.rename(agent.directory, `${agent.directory}.old`);
+        await runWithNodeFlags([`--config=${agent.configFile}`], restoreCommand);
+      }
+      await startRestoredNodes(cluster);
+
+      await assertHasRows(cluster, archivedRows);
+      assertEquals(await onPrimary(cluster, CONTENT_QUERY), contentBefore);
+    }],
+    ["keeps its settings in the restore", async (cluster) => {
+      assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
+    }],
+    ["keeps its backup key in the restore", async (cluster) => {
+      assertEquals((await untilRestorable(cluster)).backup_key, keyBefore);
+    }],
+    ["has started a second archive, so that pgraft restore must be told which one", async (cluster) => {
+      assertMatch(await failedRestore(cluster, "--preview --to latest"), /several archives/);
+    }],
+    ["chooses its own archive in pgraft ctl backup restore", async (cluster) => {
+      const command = "pgraft ctl backup restore --time latest --dry-run";
+
+      assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), command), RESTORE.possible);
+    }],
+  ];
 }
 
 Deno.test("a cluster with a backup repository", async (t) => {
   await using repository = await createTestRepository();
   await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags } }, (cluster) =>
+    // A step's further elements name the programs without which it is skipped.
     runSteps(t, cluster, [
-      ["takes and tests its first backup automatically", testsItsFirstBackup],
+      ["tests its first backup automatically", testsItsFirstBackup],
+      ["lists that backup as tested", listsTheTestedBackup],
       ["stores only changed pages in an incremental backup", makesIncrementalBackup],
-      ["recovers a dropped table from a preview", recoversDroppedTable, "pg_dump", "psql"],
-      ["rejects invalid commands with a hint", refusesBadInput],
-      [
-        "rotates its key, and rejects objects forged with the retired one",
-        (cluster) => distrustsAReplacedKey(cluster, repository),
-      ],
-      [
-        "is restored from the archive alone, including rows from a failover while the repository was blocked",
-        (cluster) => restoresInPlace(cluster, repository),
-      ],
+      ["recovers a dropped table from a read-only preview", recoversDroppedTable, "pg_dump", "psql"],
+      ["removes the preview's data afterwards", hasRemovedThePreview, "pg_dump", "psql"],
+      ...REFUSALS,
+      ...keyRotationSteps(repository),
+      ...restoreSteps(repository),
     ]));
 });
