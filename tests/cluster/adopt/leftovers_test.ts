@@ -10,8 +10,8 @@
  */
 import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { ADOPTION_LIMITS, SourceServer } from "./source_server.ts";
-import { orderedSteps } from "../ordered_steps.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 /** Leaves a setting from the server's time as a standby, and trusts the members of a group on the Unix socket. */

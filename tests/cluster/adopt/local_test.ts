@@ -12,8 +12,8 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type Ledger, startLedger } from "../../kits/postgres/mod.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { ADOPTION_LIMITS, assertOnlyListedDiffer, reportPause, SETTINGS_SQL, SourceServer } from "./source_server.ts";
-import { orderedSteps } from "../ordered_steps.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 /** Settings in included files and in postgresql.auto.conf, archiving, and TLS. */

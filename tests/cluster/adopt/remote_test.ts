@@ -13,6 +13,7 @@ import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type Ledger, startLedger } from "../../kits/postgres/mod.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import {
   assertOnlyListedDiffer,
   KILLED,
@@ -21,7 +22,6 @@ import {
   type SourceAddress,
   SourceServer,
 } from "./source_server.ts";
-import { orderedSteps } from "../ordered_steps.ts";
 import { ADOPT } from "../../wording/patterns/adopt.ts";
 
 const PASSWORD = "s3cret:of-the-source";

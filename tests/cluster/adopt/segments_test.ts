@@ -9,7 +9,7 @@
  */
 import { assertEquals } from "@std/assert";
 import { startLedger } from "../../kits/postgres/mod.ts";
-import { orderedSteps } from "../ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 import { SourceServer } from "./source_server.ts";
 
 /** Gives the server WAL segments of 64 MB, instead of the default 16 MB. */

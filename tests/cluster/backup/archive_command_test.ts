@@ -37,7 +37,7 @@ import {
 import { configurePgBackRest, REPLICATION_RULE, withRecoveredCopy } from "../../kits/postgres/pgbackrest_kit.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram, hasProgram } from "../../kits/programs.ts";
-import { orderedSteps } from "../ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 const SEGMENT_BYTES = 16 * 1024 ** 2;
 /** So many new rows prove that clients can write. */

@@ -10,7 +10,7 @@ import type { Instance } from "../../../pg/instance/mod.ts";
 import { queryServer } from "../../../server/health/measure/server_facts.ts";
 import { withInspectQuery } from "../../../server/postgres/inspect.ts";
 import { LIMIT_MS, PROGRAMS, STANDALONE, waitUntil, withInstances } from "../../kits/pg/instance/instance_kit.ts";
-import { orderedSteps } from "../ordered_steps.ts";
+import { orderedSteps } from "../../kits/steps.ts";
 
 const HOUR_MS = 3_600_000;
 

@@ -30,8 +30,8 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
-import { orderedSteps, type Step } from "../ordered_steps.ts";
 import { EXIT_FAILURE, FIRST_PART, NO_SCHEDULED_VERIFY, queryPreview } from "./support.ts";
 
 /** An audit compares the repository's objects with what the cluster has uploaded. */
