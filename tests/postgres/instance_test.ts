@@ -1,12 +1,17 @@
 /**
- * Tests one PostgreSQL instance with real servers. `files.render()` writes the configuration that pgraft owns:
- * `STANDALONE` has no upstream, and rejects clients unless `hba` is "open". `createFillerHistory(n)` writes placeholder
- * history files, so that the next promotion chooses timeline n.
+ * Tests `Instance`, through which pgraft's agent controls one PostgreSQL server, with real servers.
+ *
+ * - `kit.make()` has no data yet, `kit.initialized()` is stopped, and `kit.primary()` runs on timeline 2.
+ * - `files.render()` writes the configuration that pgraft owns. `STANDALONE` has no upstream, and rejects clients.
+ * - `createFillerHistory(n)` writes placeholder history files, so that the next promotion chooses timeline n.
+ * - A probe is the agent's health check. "Drift" lists the parameters that differ from the rendered configuration.
+ *
+ * The steps of a test share its servers, and run in order.
  *
  * @module
  */
-import { pause, pidsIn, systemClock } from "../../base/mod.ts";
-import { assert, assertEquals, assertRejects } from "@std/assert";
+import { listNames, pathExists, pause, pidsIn, present, systemClock } from "../../base/mod.ts";
+import { assert, assertEquals, assertGreater, assertGreaterOrEqual, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
 import {
@@ -23,184 +28,28 @@ import {
   withInstances,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "../../pg/instance/host/errors.ts";
+import { type Instance, InstanceError, type ServerFileSettings } from "../../pg/instance/mod.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
+const ACCEPTING_CLIENTS: ServerFileSettings = { ...STANDALONE, hba: "open" };
+/** Lets the role `app` log in without a password, while the server accepts clients. */
+const TRUST_APP = { hbaRules: [{ name: "app", rule: "host all app 127.0.0.1/32 trust" }] };
+const ADMIN_SHUTDOWN = "57P01";
 
-Deno.test("initialize() creates a data directory that starts as a standby (R25)", () =>
-  withInstances(async (kit) => {
-    const { instance, dataDir } = await kit.make("a");
-    assertEquals(await instance.data.inspect(), { kind: "empty" });
-
-    const { systemId } = await instance.bootstrap.initialize({});
-    const state = await instance.data.inspect();
-    assert(state.kind === "present");
-    assertEquals([state.systemId, state.controlState, state.timeline], [systemId, "shut down", 1]);
-    assert(state.hasChecksums);
-    assertEquals(((await Deno.stat(dataDir)).mode ?? 0) & 0o777, 0o700);
-    await Deno.stat(join(dataDir, "standby.signal"));
-
-    await instance.files.render(STANDALONE);
-    await instance.start();
-    const status = await instance.status.observe(LIMIT);
-    assertEquals([status.inRecovery, status.systemId, status.sessions], [true, systemId, 0]);
-    assertEquals(status.drift, []);
-
-    await instance.stop("fast");
-    assertEquals(instance.processes.isOccupied(), false);
-    assertEquals(await instance.processes.postmaster(), null);
-  }));
-
-Deno.test("promote() chooses the timeline after the fillers, and keeps standby.signal (R17, R25)", () =>
-  withInstances(async (kit) => {
-    const { instance, dataDir } = await kit.initialized("a");
-    await instance.files.render(STANDALONE);
-    await instance.start();
-
-    await instance.wal.createFillerHistory(7);
-    await instance.promote(LIMIT);
-
-    assertEquals((await instance.status.observe(LIMIT)).timeline, 7);
-    assertEquals((await instance.wal.history(7))?.parent, 1);
-    assertEquals(await instance.wal.history(6), null);
-    // With this file, a start that pgraft does not control gives a standby.
-    await Deno.stat(join(dataDir, "standby.signal"));
-  }));
-
-Deno.test("promote() replays all received WAL even if replay was paused (T37)", () =>
-  withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    const b = await kit.standby("b", a);
-    await b.instance.query("select pg_wal_replay_pause()");
-    await waitUntil("replay is paused", async () => {
-      const status = await b.instance.status.observe(LIMIT);
-      return status.replayPaused;
-    });
-
-    await writeRow(a, 1);
-    const { flushLsn } = await a.instance.status.observe(LIMIT);
-    await waitUntil("b has flushed the row", async () => {
-      const status = await b.instance.status.observe(LIMIT);
-      return (status.receiveLsn ?? 0) >= (flushLsn ?? Infinity);
-    });
-
-    await a.instance.stop("immediate");
-    await b.instance.promote(LIMIT);
-    assertEquals(await readRows(b), [1]);
-  }));
-
-Deno.test("a standby that followed a promotion past fillers recovers on that timeline after a crash (R14, R17)", () =>
-  withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    const b = await kit.standby("b", a);
-    const c = await kit.standby("c", a);
-    await b.instance.slots.setSlots(["pgraft_c"]);
-
-    // Promote b to timeline 9, and let c follow it.
-    await a.instance.stop("fast");
-    await b.instance.wal.createFillerHistory(9);
-    await b.instance.promote(LIMIT);
-    await c.instance.files.render(following(b, "c"));
-    await c.instance.reload();
-    await writeRow(b, 1);
-    await waitUntil("c has the row", () => hasReplayedAll(c, b));
-    const before = (await c.instance.status.observe(LIMIT)).replayLsn ?? Infinity;
-
-    // Crash c, and start it without an upstream.
-    await c.instance.stop("immediate");
-    await c.instance.files.render(STANDALONE);
-    await c.instance.start();
-
-    const status = await c.instance.status.observe(LIMIT);
-    assert((status.replayLsn ?? 0) >= before);
-    assertEquals(await readRows(c), [1]);
-    assertEquals(await c.instance.wal.timelineAt(status.replayLsn ?? 0), 9);
-
-    // The old primary knows only its own timeline, and none for a position beyond its WAL.
-    const branch = await c.instance.wal.history(9);
-    assertEquals(await a.instance.wal.timelineAt(branch?.switchLsn ?? 0), 2);
-    assertEquals(await a.instance.wal.timelineAt(2 ** 50), null);
-
-    // A promotion of c branches from timeline 9.
-    await c.instance.wal.createFillerHistory(20);
-    await c.instance.promote(LIMIT);
-    assertEquals((await c.instance.wal.history(20))?.parent, 9);
-  }));
-
-/** Asserts that each history file that is not in `seen` yet has the right owner and is not empty. */
-function checkNewHistories(walDir: string, seen: Set<string>, uid: number): void {
-  for (const { name } of Deno.readDirSync(walDir)) {
-    if (!name.endsWith(".history") || seen.has(name)) continue;
-    seen.add(name);
-    const result = Deno.statSync(join(walDir, name));
-    assertEquals([result.uid, result.size > 0], [uid, true], name);
-  }
+function statusOf({ instance }: TestInstance): ReturnType<Instance["status"]["observe"]> {
+  return instance.status.observe(LIMIT);
 }
 
-Deno.test("createFillerHistory() writes each history file atomically, since a server may read it at any time (R17)", () =>
-  withInstances(async (kit) => {
-    const { instance, dataDir } = await kit.initialized("a");
-    const walDir = join(dataDir, "pg_wal");
-    const uid = Deno.uid() ?? -1;
-    const seen = new Set<string>();
-    let isOver = false;
+async function reconfigure({ instance }: TestInstance, settings: ServerFileSettings): Promise<void> {
+  await instance.files.render(settings);
+  await instance.reload();
+}
 
-    const createFillers = async (): Promise<void> => {
-      try {
-        await instance.wal.createFillerHistory(200);
-      } finally {
-        isOver = true;
-      }
-    };
-    const watchFiles = async (): Promise<void> => {
-      while (!isOver) {
-        checkNewHistories(walDir, seen, uid);
-        await new Promise((resolve) => setTimeout(resolve, 0));
-      }
-    };
+async function postmasterPidOf({ instance }: TestInstance): Promise<number> {
+  return present(await instance.processes.postmaster(), "a postmaster").pid;
+}
 
-    await Promise.all([createFillers(), watchFiles()]);
-    checkNewHistories(walDir, seen, uid);
-
-    // Timelines 2 to 199.
-    assertEquals(seen.size, 198);
-    const names = (await Array.fromAsync(Deno.readDir(walDir))).map(({ name }) => name);
-    assertEquals(names.filter((name) => name.endsWith(".pgraft-new")), []);
-  }));
-
-Deno.test("clone() creates a streaming standby", () =>
-  withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    await writeRow(a, 1);
-
-    const b = await kit.standby("b", a);
-    await waitUntil("b has the row", () => hasReplayedAll(b, a));
-    assertEquals(await readRows(b), [1]);
-
-    const status = await a.instance.status.observe(LIMIT);
-    assertEquals(status.replication.map(({ name, state }) => [name, state]), [["b", "streaming"]]);
-    const receiver = (await b.instance.status.observe(LIMIT)).receiver;
-    assertEquals(receiver?.receivedTli, 2);
-  }));
-
-Deno.test("a standby without an upstream stops its walreceiver and waits (R12, R13)", () =>
-  withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    const b = await kit.standby("b", a);
-
-    await b.instance.files.render(STANDALONE);
-    await b.instance.reload();
-    await waitUntil("the walreceiver has exited", async () => {
-      const status = await b.instance.status.observe(LIMIT);
-      return status.receiver === null && status.startupWaits;
-    });
-
-    await b.instance.files.render(following(a, "b"));
-    await b.instance.reload();
-    await waitUntil("b streams again", () => isStreaming(b));
-  }));
-
-function clientOf(server: TestInstance): postgres.Sql {
+function connectAsApp(server: TestInstance): postgres.Sql {
   return postgres({
     host: "127.0.0.1",
     port: server.port,
@@ -214,211 +63,461 @@ function clientOf(server: TestInstance): postgres.Sql {
   });
 }
 
-const ACCEPTING_CLIENTS = { ...STANDALONE, hba: "open" as const };
-const TRUST_APP = { hbaRules: [{ name: "app", rule: "host all app 127.0.0.1/32 trust" }] };
+Deno.test("an instance that begins without data", (t) =>
+  withInstances(async (kit) => {
+    const server = await kit.make("a");
+    const { instance, dataDir } = server;
+    const stateBefore = await instance.data.inspect();
+    const { systemId } = await instance.bootstrap.initialize({});
 
-/** Whether the role `app` can log in. Any failure but a rejection by pg_hba.conf fails the test. */
-async function canLogIn(server: TestInstance): Promise<boolean> {
-  const sql = clientOf(server);
+    await t.step("initialize() fills the empty directory with a cleanly stopped database with checksums", async () => {
+      const state = await instance.data.inspect();
+
+      assertEquals(stateBefore, { kind: "empty" });
+      assert(state.kind === "present");
+      assertEquals(state.systemId, systemId);
+      assertEquals(state.controlState, "shut down");
+      assertEquals(state.timeline, 1);
+      assert(state.hasChecksums);
+    });
+
+    await t.step("only the owner can access the data directory", async () => {
+      const { mode } = await Deno.stat(dataDir);
+
+      assertEquals((mode ?? 0) & 0o777, 0o700);
+    });
+
+    await t.step("start() gives an idle standby with the rendered configuration (R25)", async () => {
+      assert(await pathExists(join(dataDir, "standby.signal")));
+      await instance.files.render(STANDALONE);
+
+      await instance.start();
+
+      const status = await statusOf(server);
+      assertEquals(status.inRecovery, true);
+      assertEquals(status.systemId, systemId);
+      assertEquals(status.sessions, 0);
+      assertEquals(status.drift, []);
+    });
+
+    await t.step("stop() leaves no process in the data directory", async () => {
+      await instance.stop("fast");
+
+      assertEquals(instance.processes.isOccupied(), false);
+      assertEquals(await instance.processes.postmaster(), null);
+    });
+  }));
+
+Deno.test("promote() after createFillerHistory(7)", (t) =>
+  withInstances(async (kit) => {
+    const server = await kit.initialized("a");
+    const { instance, dataDir } = server;
+    await instance.files.render(STANDALONE);
+    await instance.start();
+
+    await instance.wal.createFillerHistory(7);
+    await instance.promote(LIMIT);
+
+    await t.step("goes from timeline 1 straight to timeline 7 (R17)", async () => {
+      assertEquals((await statusOf(server)).timeline, 7);
+      assertEquals((await instance.wal.history(7))?.parent, 1);
+      assertEquals(await instance.wal.history(6), null);
+    });
+
+    await t.step("keeps standby.signal, so that a start outside pgraft gives a standby (R25)", async () => {
+      assert(await pathExists(join(dataDir, "standby.signal")));
+    });
+  }));
+
+Deno.test("promote() replays all received WAL even if replay was paused (T37)", () =>
+  withInstances(async (kit) => {
+    const primary = await kit.primary("a");
+    const standby = await kit.standby("b", primary);
+    await standby.instance.query("select pg_wal_replay_pause()");
+    await waitUntil("replay is paused", async () => (await statusOf(standby)).replayPaused);
+    await writeRow(primary, 1);
+    const flushLsn = present((await statusOf(primary)).flushLsn, "a flush LSN");
+    await waitUntil("the standby has received the row", async () => {
+      const { receiveLsn } = await statusOf(standby);
+      return receiveLsn !== null && receiveLsn >= flushLsn;
+    });
+    await primary.instance.stop("immediate");
+
+    await standby.instance.promote(LIMIT);
+
+    assertEquals(await readRows(standby), [1]);
+  }));
+
+Deno.test("after a failover from timeline 2 to timeline 9 (R14, R17)", (t) =>
+  withInstances(async (kit) => {
+    const oldPrimary = await kit.primary("a");
+    const newPrimary = await kit.standby("b", oldPrimary);
+    const standby = await kit.standby("c", oldPrimary);
+    await newPrimary.instance.slots.setSlots(["pgraft_c"]);
+    await oldPrimary.instance.stop("fast");
+    await newPrimary.instance.wal.createFillerHistory(9);
+    await newPrimary.instance.promote(LIMIT);
+    await reconfigure(standby, following(newPrimary, "c"));
+    await writeRow(newPrimary, 1);
+    await waitUntil("the standby has the row", () => hasReplayedAll(standby, newPrimary));
+
+    await t.step("a crashed standby recovers on timeline 9 without an upstream", async () => {
+      const lsnBefore = present((await statusOf(standby)).replayLsn, "a replay LSN");
+
+      await standby.instance.stop("immediate");
+      await standby.instance.files.render(STANDALONE);
+      await standby.instance.start();
+
+      const lsnAfter = present((await statusOf(standby)).replayLsn, "a replay LSN");
+      assertGreaterOrEqual(lsnAfter, lsnBefore);
+      assertEquals(await readRows(standby), [1]);
+      assertEquals(await standby.instance.wal.timelineAt(lsnAfter), 9);
+    });
+
+    await t.step("timelineAt() on the old primary returns its own timeline at the fork", async () => {
+      const { switchLsn } = present(await standby.instance.wal.history(9), "a history");
+
+      assertEquals(await oldPrimary.instance.wal.timelineAt(switchLsn), 2);
+    });
+
+    await t.step("timelineAt() returns null beyond the end of WAL", async () => {
+      const farLsn = 2 ** 50;
+
+      assertEquals(await oldPrimary.instance.wal.timelineAt(farLsn), null);
+    });
+
+    await t.step("a promotion of the standby branches from timeline 9", async () => {
+      await standby.instance.wal.createFillerHistory(20);
+      await standby.instance.promote(LIMIT);
+
+      assertEquals((await standby.instance.wal.history(20))?.parent, 9);
+    });
+  }));
+
+/** Polls a directory while `action` runs. Returns each history file as it was when it was first seen. */
+async function watchHistoryFiles(walDir: string, action: () => Promise<void>): Promise<Map<string, Deno.FileInfo>> {
+  const files = new Map<string, Deno.FileInfo>();
+  const look = (): void => {
+    for (const { name } of Deno.readDirSync(walDir)) {
+      if (name.endsWith(".history") && !files.has(name)) files.set(name, Deno.statSync(join(walDir, name)));
+    }
+  };
+  const timer = setInterval(look, 0);
+  try {
+    await action();
+  } finally {
+    clearInterval(timer);
+  }
+  look();
+  return files;
+}
+
+Deno.test("createFillerHistory() writes atomically, since a server may read a history file at any time (R17)", () =>
+  withInstances(async (kit) => {
+    const { instance, dataDir } = await kit.initialized("a");
+    const walDir = join(dataDir, "pg_wal");
+
+    const files = await watchHistoryFiles(walDir, () => instance.wal.createFillerHistory(200));
+
+    // Timelines 2 to 199.
+    assertEquals(files.size, 198);
+    for (const [name, { uid, size }] of files) {
+      assertEquals(uid, Deno.uid(), name);
+      assertGreater(size, 0, name);
+    }
+    const temporaryFiles = (await listNames(walDir)).filter((name) => name.endsWith(".pgraft-new"));
+    assertEquals(temporaryFiles, []);
+  }));
+
+Deno.test("a cloned standby streams from its source", () =>
+  withInstances(async (kit) => {
+    const primary = await kit.primary("a");
+    await writeRow(primary, 1);
+
+    // The kit clones the primary, and starts the copy.
+    const standby = await kit.standby("b", primary);
+    await waitUntil("the standby has the row", () => hasReplayedAll(standby, primary));
+
+    assertEquals(await readRows(standby), [1]);
+    const { replication } = await statusOf(primary);
+    assertEquals(replication.map(({ name, state }) => ({ name, state })), [{ name: "b", state: "streaming" }]);
+    assertEquals((await statusOf(standby)).receiver?.receivedTli, 2);
+  }));
+
+Deno.test("a reload changes a standby's upstream (R12, R13)", (t) =>
+  withInstances(async (kit) => {
+    const primary = await kit.primary("a");
+    const standby = await kit.standby("b", primary);
+
+    await t.step("without an upstream, the standby stops its walreceiver", async () => {
+      await reconfigure(standby, STANDALONE);
+
+      await waitUntil("the walreceiver has exited, and recovery waits for WAL", async () => {
+        const { receiver, startupWaits } = await statusOf(standby);
+        return receiver === null && startupWaits;
+      });
+    });
+
+    await t.step("with an upstream, it streams again", async () => {
+      await reconfigure(standby, following(primary, "b"));
+
+      await waitUntil("the standby streams", () => isStreaming(standby));
+    });
+  }));
+
+async function logInAsApp(server: TestInstance): Promise<void> {
+  const sql = connectAsApp(server);
   try {
     await sql`select 1`;
-    return true;
-  } catch (error) {
-    assert(error instanceof Error);
-    assert(/pg_hba/.test(error.message), error.message);
-    return false;
   } finally {
     await sql.end({ timeout: 1 });
   }
 }
 
-Deno.test("an instance that rejects clients still accepts replication (R22)", () =>
+Deno.test("a server that is closed to clients (R22)", (t) =>
   withInstances(async (kit) => {
-    const a = await kit.primary("a", TRUST_APP);
-    await a.instance.query("create role app login");
-    assertEquals(await canLogIn(a), false);
-    await kit.standby("b", a);
+    const primary = await kit.primary("a", TRUST_APP);
+    await primary.instance.query("create role app login");
 
-    await a.instance.files.render(ACCEPTING_CLIENTS);
-    await a.instance.reload();
-    assertEquals(await canLogIn(a), true);
+    await t.step("rejects a client that the user's rules admit", async () => {
+      await assertRejects(() => logInAsApp(primary), Error, "pg_hba");
+    });
 
-    await a.instance.files.render(STANDALONE);
-    await a.instance.reload();
-    assertEquals(await canLogIn(a), false);
+    await t.step("accepts replication", async () => {
+      const standby = await kit.standby("b", primary);
+
+      assert(await isStreaming(standby));
+    });
+
+    await t.step("accepts the client once it is opened", async () => {
+      await reconfigure(primary, ACCEPTING_CLIENTS);
+
+      await logInAsApp(primary);
+    });
+
+    await t.step("rejects the client once it is closed again", async () => {
+      await reconfigure(primary, STANDALONE);
+
+      await assertRejects(() => logInAsApp(primary), Error, "pg_hba");
+    });
   }));
 
-Deno.test("endSessions() terminates clients, but not walsenders or the agent's sessions (R22)", () =>
+Deno.test("endSessions() terminates clients, but not walsenders (R22)", () =>
   withInstances(async (kit) => {
-    const a = await kit.primary("a", TRUST_APP);
-    await a.instance.query("create role app login");
-    await a.instance.files.render(ACCEPTING_CLIENTS);
-    await a.instance.reload();
-    await kit.standby("b", a);
-
-    const sql = clientOf(a);
+    const primary = await kit.primary("a", TRUST_APP);
+    await primary.instance.query("create role app login");
+    await reconfigure(primary, ACCEPTING_CLIENTS);
+    await kit.standby("b", primary);
+    const sql = connectAsApp(primary);
     kit.defer(() => sql.end({ timeout: 1 }));
     await sql`select 1`;
-    const busy = sql`select pg_sleep(1000)`.catch((error) => error.code);
-    await waitUntil("the client is seen", async () => (await a.instance.status.observe(LIMIT)).sessions === 1);
+    const errorCode = sql`select pg_sleep(1000)`.catch((error) => error.code);
+    await waitUntil("the client is seen", async () => (await statusOf(primary)).sessions === 1);
+    await reconfigure(primary, STANDALONE);
 
-    await a.instance.files.render(STANDALONE);
-    await a.instance.reload();
-    // The result is the number of sessions that remain.
-    assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
-    // 57P01 is admin_shutdown.
-    assert(["57P01", "CONNECTION_CLOSED"].includes(await busy));
-    const status = await a.instance.status.observe(LIMIT);
-    assertEquals([status.sessions, status.replication.length], [0, 1]);
+    const remaining = await primary.instance.sessions.endSessions(LIMIT);
+
+    assertEquals(remaining, 0);
+    assert([ADMIN_SHUTDOWN, "CONNECTION_CLOSED"].includes(await errorCode));
+    const status = await statusOf(primary);
+    assertEquals(status.sessions, 0);
+    assertEquals(status.replication.length, 1);
   }));
 
-Deno.test("endSessions() terminates a client that has not authenticated yet (R22)", () =>
-  withInstances(async (kit) => {
-    const a = await kit.primary("a", TRUST_APP);
-    await a.instance.files.render(ACCEPTING_CLIENTS);
-    await a.instance.reload();
-    const connection = await Deno.connect({ hostname: "127.0.0.1", port: a.port });
-    kit.defer(() => connection.close());
-    await waitUntil("the server has a process for it", async () => await countUnauthenticated(a) === 1);
-
-    await a.instance.files.render(STANDALONE);
-    await a.instance.reload();
-    assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
-    assertEquals(await countUnauthenticated(a), 0);
-  }));
-
-/** The server's processes that pg_stat_activity does not list, apart from the postmaster. */
+/** Counts the server's processes that pg_stat_activity does not list, apart from the postmaster. */
 async function countUnauthenticated({ instance, dataDir }: TestInstance): Promise<number> {
   const listed = await instance.query<{ pid: number }>("select pid from pg_stat_activity");
   return pidsIn(dataDir).length - listed.length - 1;
 }
 
-Deno.test("barrier() waits for a synchronous standby, and isCommitWaiting() detects a blocked commit (R20, T8)", () =>
+Deno.test("endSessions() terminates a client that has not authenticated yet (R22)", () =>
   withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    const b = await kit.standby("b", a);
-    assertEquals(await a.instance.isCommitWaiting(LIMIT), false);
+    const primary = await kit.primary("a", TRUST_APP);
+    await reconfigure(primary, ACCEPTING_CLIENTS);
+    const connection = await Deno.connect({ hostname: "127.0.0.1", port: primary.port });
+    kit.defer(() => connection.close());
+    await waitUntil("the server has a process for it", async () => await countUnauthenticated(primary) === 1);
+    await reconfigure(primary, STANDALONE);
 
-    // Require a standby that does not exist.
-    await a.instance.files.render({ ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY });
-    await a.instance.reload();
-    await waitUntil("a commit waits", () => a.instance.isCommitWaiting(LIMIT));
-    // The probe does not wait for standbys (R9).
-    assertEquals((await a.instance.status.probe(LIMIT)).kind, "ok");
-    const timeout = await assertRejects(() => a.instance.barrier({ timeoutMs: 200 }), InstanceError);
-    assertEquals(timeout.code, "timeout");
-    await waitUntil(
-      "no commit waits any more",
-      async () => (await a.instance.status.observe(LIMIT)).syncWaiters === 0,
-    );
+    const remaining = await primary.instance.sessions.endSessions(LIMIT);
 
-    // Require the real standby.
-    await a.instance.files.render({ ...STANDALONE, synchronousStandbyNames: "ANY 1 (b)" });
-    await a.instance.reload();
-    const { lsn } = await a.instance.barrier(LIMIT);
-    const status = await a.instance.status.observe(LIMIT);
-    assert((status.replication[0]?.flushLsn ?? 0) >= lsn);
-    assert(await isStreaming(b));
+    assertEquals(remaining, 0);
+    assertEquals(await countUnauthenticated(primary), 0);
+  }));
+
+// barrier() commits a transaction, and returns its LSN once the synchronous standbys have confirmed it.
+Deno.test("synchronous replication (R20, T8)", (t) =>
+  withInstances(async (kit) => {
+    const primary = await kit.primary("a");
+    const standby = await kit.standby("b", primary);
+    const { instance } = primary;
+
+    await t.step("isCommitWaiting() is false if no standby is required", async () => {
+      assertEquals(await instance.isCommitWaiting(LIMIT), false);
+    });
+
+    await t.step("isCommitWaiting() becomes true if an absent standby is required", async () => {
+      await reconfigure(primary, { ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY });
+
+      await waitUntil("a commit waits", () => instance.isCommitWaiting(LIMIT));
+    });
+
+    await t.step("probe() does not wait for the absent standby (R9)", async () => {
+      assertEquals((await instance.status.probe(LIMIT)).kind, "ok");
+    });
+
+    await t.step("barrier() times out on the absent standby, leaving no commit waiting", async () => {
+      const error = await assertRejects(() => instance.barrier({ timeoutMs: 200 }), InstanceError);
+
+      assertEquals(error.code, "timeout");
+      await waitUntil("no commit waits any more", async () => (await statusOf(primary)).syncWaiters === 0);
+    });
+
+    await t.step("barrier() returns once a streaming standby has flushed its commit", async () => {
+      await reconfigure(primary, { ...STANDALONE, synchronousStandbyNames: "ANY 1 (b)" });
+
+      const { lsn } = await instance.barrier(LIMIT);
+
+      const [walSender] = (await statusOf(primary)).replication;
+      assertGreaterOrEqual(walSender?.flushLsn ?? 0, lsn);
+      assert(await isStreaming(standby));
+    });
+  }));
+
+Deno.test("a restarted agent takes over the running postmaster", (t) =>
+  withInstances(async (kit) => {
+    const former = await kit.primary("a");
+    const postmaster = await former.instance.processes.postmaster();
+    await former.instance.close();
+    const { instance } = await kit.make("a", { listen: former.options.listen });
+
+    await t.step("it finds the same postmaster", async () => {
+      assertEquals(await instance.processes.postmaster(), postmaster);
+    });
+
+    await t.step("it sees a healthy server without drift", async () => {
+      await instance.files.render(STANDALONE);
+
+      assertEquals((await instance.status.probe(LIMIT)).kind, "ok");
+      assertEquals((await instance.status.observe(LIMIT)).drift, []);
+    });
+
+    await t.step("it can stop the server", async () => {
+      await instance.stop("fast");
+
+      assertEquals(await former.instance.processes.postmaster(), null);
+    });
+  }));
+
+async function lastCheckpointOf({ instance }: TestInstance): Promise<{ timeline: number; redo: string }> {
+  const [row] = await instance.query<{ timeline: number; redo: string }>(
+    "select timeline_id as timeline, redo_lsn::text as redo from pg_control_checkpoint()",
+  );
+  return present(row, "a row");
+}
+
+Deno.test("ensureCheckpoint() (T17)", (t) =>
+  withInstances(async (kit) => {
+    const server = await kit.standby("b", await kit.primary("a"));
+
+    await t.step("forces a checkpoint on the new timeline after a promotion", async () => {
+      await server.instance.promote(LIMIT);
+
+      await server.instance.ensureCheckpoint(LIMIT);
+
+      const checkpoint = await lastCheckpointOf(server);
+      assertEquals(checkpoint.timeline, (await statusOf(server)).timeline);
+    });
+
+    await t.step("forces no second one, even after more WAL", async () => {
+      const checkpoint = await lastCheckpointOf(server);
+      await server.instance.query("select txid_current()");
+
+      await server.instance.ensureCheckpoint(LIMIT);
+
+      assertEquals(await lastCheckpointOf(server), checkpoint);
+    });
   }));
 
 /** Starts a backend in an endless loop, which does not notice its postmaster's death. Returns its PID. */
-async function busyBackend(kit: InstanceKit, server: TestInstance): Promise<number> {
+async function startBusyBackend(kit: InstanceKit, server: TestInstance): Promise<number> {
   await server.instance.query("create role app login superuser");
-  await server.instance.files.render(ACCEPTING_CLIENTS);
-  await server.instance.reload();
-  const sql = clientOf(server);
+  await reconfigure(server, ACCEPTING_CLIENTS);
+  const sql = connectAsApp(server);
   kit.defer(() => sql.end({ timeout: 1 }));
-  const rows = await sql<{ pid: number }[]>`select pg_backend_pid() as pid`;
+  const [backend] = await sql<{ pid: number }[]>`select pg_backend_pid() as pid`;
+
   const endless = "do $$ begin loop perform 1; end loop; end $$";
   sql.unsafe(endless).catch(() => {});
-  await waitUntil("the backend is busy", async () => {
-    const result = await server.instance.query("select from pg_stat_activity where query = $1 and state = 'active'", [
-      endless,
-    ]);
-    return result.length === 1;
-  });
-  return rows[0]?.pid ?? 0;
+  const findActive = "select from pg_stat_activity where query = $1 and state = 'active'";
+  await waitUntil("the backend is busy", async () => (await server.instance.query(findActive, [endless])).length === 1);
+  return present(backend, "a row").pid;
 }
 
-Deno.test("a restarted agent takes over the running postmaster", () =>
+Deno.test("if a backend has outlived its postmaster (R23)", (t) =>
   withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    const before = await a.instance.processes.postmaster();
-
-    await a.instance.close();
-    const { instance } = await kit.make("a", { listen: a.options.listen });
-
-    assertEquals(await instance.processes.postmaster(), before);
-    await instance.files.render(STANDALONE);
-    assertEquals((await instance.status.probe(LIMIT)).kind, "ok");
-    assertEquals((await instance.status.observe(LIMIT)).drift, []);
-
-    await instance.stop("fast");
-    assertEquals(await a.instance.processes.postmaster(), null);
-  }));
-
-Deno.test("ensureCheckpoint() forces a checkpoint after a promotion, and only then (T17)", () =>
-  withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    const { instance } = await kit.standby("b", a);
-    await instance.promote(LIMIT);
-    const lastCheckpoint = async (): Promise<{ timeline: number; redo: string }[]> =>
-      await instance.query("select timeline_id as timeline, redo_lsn::text as redo from pg_control_checkpoint()");
-
-    await instance.ensureCheckpoint(LIMIT);
-    const afterPromotion = await lastCheckpoint();
-    const { timeline } = await instance.status.observe(LIMIT);
-    assertEquals(afterPromotion.map((checkpoint) => checkpoint.timeline), [timeline]);
-
-    await instance.query("select txid_current()");
-    await instance.ensureCheckpoint(LIMIT);
-    assertEquals(await lastCheckpoint(), afterPromotion);
-  }));
-
-Deno.test("stop() kills a backend that has outlived its postmaster (R23)", () =>
-  withInstances(async (kit) => {
-    const a = await kit.primary("a", TRUST_APP);
-    const backend = await busyBackend(kit, a);
-
-    const postmaster = await a.instance.processes.postmaster();
-    assert(postmaster !== null);
-    Deno.kill(postmaster.pid, "SIGKILL");
+    const server = await kit.primary("a", TRUST_APP);
+    const { instance } = server;
+    const backendPid = await startBusyBackend(kit, server);
+    Deno.kill(await postmasterPidOf(server), "SIGKILL");
     await waitUntil("only the backend is left", () => {
-      const remaining = pidsIn(a.dataDir);
-      return remaining.length === 1 && remaining[0] === backend;
+      const remaining = pidsIn(server.dataDir);
+      return remaining.length === 1 && remaining[0] === backendPid;
     });
 
-    const refused = await assertRejects(() => a.instance.start(), InstanceError);
-    assertEquals(refused.code, "not_stopped");
-    assertEquals((await a.instance.status.probe(LIMIT)).kind, "gone");
+    await t.step("start() is refused", async () => {
+      const error = await assertRejects(() => instance.start(), InstanceError);
 
-    await a.instance.stop("immediate");
-    assertEquals(a.instance.processes.isOccupied(), false);
-    await a.instance.start();
-    assert((await a.instance.status.observe(LIMIT)).inRecovery);
+      assertEquals(error.code, "not_stopped");
+    });
+
+    await t.step("probe() reports the server as gone", async () => {
+      assertEquals((await instance.status.probe(LIMIT)).kind, "gone");
+    });
+
+    await t.step("stop() kills the backend", async () => {
+      await instance.stop("immediate");
+
+      assertEquals(instance.processes.isOccupied(), false);
+    });
+
+    await t.step("start() then gives a standby", async () => {
+      await instance.start();
+
+      assert((await statusOf(server)).inRecovery);
+    });
   }));
 
-Deno.test("probe() reports a frozen postmaster as hung, and stop() kills it (R9, R23)", () =>
+Deno.test("if the postmaster freezes", (t) =>
   withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    assertEquals((await a.instance.status.probe(LIMIT)).kind, "ok");
+    const server = await kit.primary("a");
+    const { instance } = server;
 
-    const postmaster = await a.instance.processes.postmaster();
-    assert(postmaster !== null);
-    Deno.kill(postmaster.pid, "SIGSTOP");
-    // A probe relies on the previous ping for a tenth of its timeout.
-    await pause(systemClock(), 100);
-    assertEquals((await a.instance.status.probe({ timeoutMs: 500 })).kind, "hung");
+    await t.step("probe() changes from ok to hung (R9)", async () => {
+      assertEquals((await instance.status.probe(LIMIT)).kind, "ok");
 
-    await a.instance.stop("immediate");
-    assertEquals(a.instance.processes.isOccupied(), false);
+      Deno.kill(await postmasterPidOf(server), "SIGSTOP");
+      // A probe relies on the previous ping for a tenth of its timeout.
+      await pause(systemClock(), 100);
+
+      assertEquals((await instance.status.probe({ timeoutMs: 500 })).kind, "hung");
+    });
+
+    await t.step("stop() kills it (R23)", async () => {
+      await instance.stop("immediate");
+
+      assertEquals(instance.processes.isOccupied(), false);
+    });
   }));
 
-Deno.test("probe() does not throw if the server is down and postmaster.pid is unreadable (R9)", () =>
+Deno.test("probe() reports a stopped server as gone even if postmaster.pid is unreadable (R9)", () =>
   withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
+    // A directory cannot be read as a file. It must be gone again before the kit stops the server.
     const pidFile = `${dataDir}/postmaster.pid`;
     await Deno.mkdir(pidFile);
 
-    assertEquals((await instance.status.probe(LIMIT).finally(() => Deno.remove(pidFile))).kind, "gone");
+    const result = await instance.status.probe(LIMIT).finally(() => Deno.remove(pidFile));
+
+    assertEquals(result.kind, "gone");
   }));

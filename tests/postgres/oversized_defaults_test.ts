@@ -2,6 +2,10 @@
  * A database's owner can make the defaults of ALTER ROLE or ALTER DATABASE, or a definition, huge. These tests check
  * that pgraft never loads such a value, in its own process or in a backend.
  *
+ * `HOSTILE` names both a database and its unprivileged owner. The agent is the part of pgraft that manages the server.
+ * `DatabaseSearch` reads a database's defaults and definitions, to find out whether the connection router can move its
+ * sessions to another server. The steps of a test share its server, and run in order.
+ *
  * @module
  */
 import { assert, assertEquals, assertRejects } from "@std/assert";
@@ -23,6 +27,8 @@ import {
 } from "../kits/postgres/hostile_database.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
+/** More than the 1 MB that pgraft accepts in a message other than a row, and the 8 kB that it accepts as defaults. */
+const TWO_MB = 2_000_000;
 
 /** The most memory that the session's backend has had at any time. */
 async function peakMemoryBytes(query: InspectQuery): Promise<number> {
@@ -43,7 +49,7 @@ async function countSessions({ instance }: TestInstance): Promise<number> {
   return present(row, "a row").count;
 }
 
-Deno.test("oversized defaults are reported without being read, and the other defaults are still checked", () =>
+Deno.test("reading the defaults of a server where some are oversized", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
@@ -54,33 +60,59 @@ Deno.test("oversized defaults are reported without being read, and the other def
 
     await withInspectQuery(primary.instance, LIMIT, async (query) => {
       const bytesBefore = await peakMemoryBytes(query);
-      const server = await queryServer(query, PROGRAMS.major);
-      const weakCommits = await queryWeakCommits(query);
-      const presets = await query<Preset>(PRESETS_QUERY, [0]);
-      const grownBytes = await peakMemoryBytes(query) - bytesBefore;
 
-      assert(grownBytes < OVERSIZED_BYTES, `the backend has grown by ${grownBytes} bytes`);
-      assertEquals(server.oversizedDefaults, [{ role: HOSTILE, database: null }, { role: null, database: HOSTILE }]);
-      assertEquals(server.hiddenWarnings, [{ role: "other", database: null }]);
-      assertEquals(weakCommits, [{ role: "other", database: null }]);
-      assertEquals(presets.map(({ name }) => name), ["app.tenant"]);
+      await t.step("queryServer() reports the oversized ones", async () => {
+        const { oversizedDefaults } = await queryServer(query, PROGRAMS.major);
+
+        assertEquals(oversizedDefaults, [{ role: HOSTILE, database: null }, { role: null, database: HOSTILE }]);
+      });
+
+      await t.step("queryServer() still finds another role that hides warnings", async () => {
+        const { hiddenWarnings } = await queryServer(query, PROGRAMS.major);
+
+        assertEquals(hiddenWarnings, [{ role: "other", database: null }]);
+      });
+
+      await t.step("queryWeakCommits() still finds another role with synchronous_commit off", async () => {
+        assertEquals(await queryWeakCommits(query), [{ role: "other", database: null }]);
+      });
+
+      await t.step("PRESETS_QUERY still finds another role's custom parameter", async () => {
+        const allDatabasesOid = 0;
+
+        const presets = await query<Preset>(PRESETS_QUERY, [allDatabasesOid]);
+
+        assertEquals(presets.map(({ name }) => name), ["app.tenant"]);
+      });
+
+      await t.step("none of these queries has loaded an oversized value into the backend", async () => {
+        const grownBytes = await peakMemoryBytes(query) - bytesBefore;
+
+        assert(grownBytes < OVERSIZED_BYTES, `the backend has grown by ${grownBytes} bytes`);
+      });
     });
   }));
 
-Deno.test("pgraft does not log in to a database with an oversized default until it is reset", () =>
+Deno.test("a login to a database with an oversized default", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
-    const logIn = () => primary.instance.connections.session({ ...LIMIT, database: HOSTILE }, (run) => run("select"));
     await setOversizedDefault(primary, `database ${HOSTILE}`);
-    const sessionsBefore = await countSessions(primary);
+    const logIn = () => primary.instance.connections.session({ ...LIMIT, database: HOSTILE }, (run) => run("select"));
 
-    await assertRejects(logIn, InstanceError, `ALTER DATABASE "${HOSTILE}" RESET ALL`);
+    await t.step("is refused before a session begins", async () => {
+      const sessionsBefore = await countSessions(primary);
 
-    assertEquals(await countSessions(primary), sessionsBefore);
+      await assertRejects(logIn, InstanceError, `ALTER DATABASE "${HOSTILE}" RESET ALL`);
 
-    await primary.instance.query(`alter database ${HOSTILE} reset all`);
-    await logIn();
+      assertEquals(await countSessions(primary), sessionsBefore);
+    });
+
+    await t.step("succeeds once the default is reset", async () => {
+      await primary.instance.query(`alter database ${HOSTILE} reset all`);
+
+      await logIn();
+    });
   }));
 
 Deno.test("an oversized default of a role does not keep pgraft out of any database", () =>
@@ -90,6 +122,7 @@ Deno.test("an oversized default of a role does not keep pgraft out of any databa
 
     await setOversizedDefault(primary, `role ${HOSTILE} in database ${HOSTILE}`);
 
+    // This logs in to the database as pgraft, and throws if it is refused.
     await runAsOwner(primary, "select");
   }));
 
@@ -104,11 +137,12 @@ Deno.test("an oversized default of the database postgres does not keep the agent
     await primary.instance.connections.session(LIMIT, (run) => run("select"));
   }));
 
-Deno.test("the search for session state encodes role names as a startup packet does", () =>
+// The router looks a role up by the bytes of a client's startup packet, which `encodeRawText()` produces.
+Deno.test("DatabaseSearch finds the defaults of roles with non-ASCII names", (t) =>
   withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
     await instance.query(`create role "zoë"; alter role "zoë" set pgraft.move_sessions = off;
-      create role "andré"; alter role "andré" set app.padding = '${"x".repeat(2_000_000)}'`);
+      create role "andré"; alter role "andré" set app.padding = '${"x".repeat(TWO_MB)}'`);
     await instance.query(
       "create database latin encoding 'LATIN1' lc_collate 'C' lc_ctype 'C' template template0",
       [],
@@ -118,36 +152,52 @@ Deno.test("the search for session state encodes role names as a startup packet d
     for (const database of ["postgres", "latin"]) {
       const facts = await new DatabaseSearch(() => instance, systemClock()).run(database);
 
-      assertEquals(movePresetOf(facts, encodeRawText("zoë")), "off", database);
-      assertEquals(hasUnreadDefaults(facts, encodeRawText("andré")), true, database);
-      assertEquals(hasUnreadDefaults(facts, encodeRawText("zoë")), false, database);
+      await t.step(`it reads a small default in the database ${database}`, () => {
+        assertEquals(movePresetOf(facts, encodeRawText("zoë")), "off");
+        assertEquals(hasUnreadDefaults(facts, encodeRawText("zoë")), false);
+      });
+
+      await t.step(`it marks an oversized default as unread in the database ${database}`, () => {
+        assertEquals(hasUnreadDefaults(facts, encodeRawText("andré")), true);
+      });
     }
   }));
 
-Deno.test("the search for session state names an oversized definition instead of reading it", () =>
+/** Runs a statement as the database's owner, with an oversized string literal in place of its `%L`. */
+function createOversized(primary: TestInstance, statement: string): Promise<void> {
+  return runAsOwner(primary, `do $$ begin execute format('${statement}', repeat('x', ${OVERSIZED_BYTES})); end $$`);
+}
+
+Deno.test("DatabaseSearch does not read an oversized definition", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
     const search = new DatabaseSearch(() => primary.instance, systemClock());
-    const padding = `repeat('x', ${OVERSIZED_BYTES})`;
-    const definitions = [
-      { name: "function public.large", create: "function public.large() returns text language sql as $f$select %L$f$" },
-      { name: "view public.large", create: "view public.large as select %L::pg_catalog.text" },
-    ];
 
-    for (const { name, create } of definitions) {
-      await runAsOwner(primary, `do $$ begin execute format('create ${create}', ${padding}); end $$`);
+    await t.step("it fails with the name of a function", async () => {
+      await createOversized(primary, "create function public.large() returns text language sql as $f$select %L$f$");
 
-      await assertRejects(() => search.run(HOSTILE), Error, `${name} is too large`);
+      await assertRejects(() => search.run(HOSTILE), Error, "function public.large is too large");
+    });
 
-      await runAsOwner(primary, `drop ${name}`);
-    }
-    await search.run(HOSTILE);
+    await t.step("it fails with the name of a view", async () => {
+      await runAsOwner(primary, "drop function public.large");
+      await createOversized(primary, "create view public.large as select %L::pg_catalog.text");
+
+      await assertRejects(() => search.run(HOSTILE), Error, "view public.large is too large");
+    });
+
+    await t.step("it succeeds once the definition is dropped", async () => {
+      await runAsOwner(primary, "drop view public.large");
+
+      await search.run(HOSTILE);
+    });
   }));
 
-Deno.test("the search for session state accepts a view that joins many wide tables", () =>
+Deno.test("DatabaseSearch accepts a view that joins many wide tables", () =>
   withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
+    // The SQL is short, but PostgreSQL stores this view as a node tree of about 9 MB.
     const columns = Array.from({ length: 80 }, (_, index) => `column${index} int`);
     const joins = Array.from({ length: 38 }, (_, index) => `join public.wide as alias${index} on true`);
     await instance.query(`create table public.wide (${columns.join()})`);
@@ -158,35 +208,57 @@ Deno.test("the search for session state accepts a view that joins many wide tabl
     assertEquals(facts.blockers, []);
   }));
 
-Deno.test("an oversized message ends the connection, and large rows do not", () =>
+Deno.test("the agent's connection limits the size of messages", (t) =>
   withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
 
-    const rows = await instance.query("select repeat('x', 2000000) from generate_series(1, 3)");
-    const error = await assertRejects(() => instance.query("select repeat('x', 2000000)::int"), InstanceError);
+    await t.step("large rows are received", async () => {
+      const rows = await instance.query(`select repeat('x', ${TWO_MB}) from generate_series(1, 3)`);
 
-    assertEquals(rows.length, 3);
-    assertEquals([error.code, error.message.length < 1000], ["no_connection", true]);
-    assertEquals(await instance.query("select 1 as one"), [{ one: 1 }]);
+      assertEquals(rows.length, 3);
+    });
+
+    await t.step("an oversized error ends the connection unread", async () => {
+      // PostgreSQL's error quotes the whole invalid integer.
+      const error = await assertRejects(() => instance.query(`select repeat('x', ${TWO_MB})::int`), InstanceError);
+
+      assertEquals(error.code, "no_connection");
+      assert(error.message.length < 1000, "the error quotes the oversized value");
+    });
+
+    await t.step("the next query connects again", async () => {
+      assertEquals(await instance.query("select 1 as one"), [{ one: 1 }]);
+    });
   }));
 
 /** Stands for a query that does not notice that its client has left. */
 const ENDLESS_QUERY = "select set_config('client_connection_check_interval', '0', false), pg_sleep(1000)";
 
-Deno.test("a query that times out in pgraft also ends on the server", () =>
+Deno.test("a query that times out in pgraft also ends on the server", (t) =>
   withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
-    const dedicated = await instance.open(LIMIT);
-    kit.defer(() => dedicated.end());
-    await instance.query("select", [], { connection: "auxiliary" });
+    const timeoutMs = 100;
+    const hasEnded = async (): Promise<boolean> =>
+      (await instance.query("select from pg_stat_activity where query = $1", [ENDLESS_QUERY])).length === 0;
 
-    await assertRejects(() => dedicated.run(ENDLESS_QUERY, [], 100), InstanceError);
-    await assertRejects(
-      () => instance.query(ENDLESS_QUERY, [], { connection: "auxiliary", timeoutMs: 100 }),
-      InstanceError,
-    );
+    await t.step("on a dedicated connection", async () => {
+      const dedicated = await instance.open(LIMIT);
+      kit.defer(() => dedicated.end());
 
-    await waitUntil("both backends have exited", async () => {
-      return (await instance.query("select from pg_stat_activity where query = $1", [ENDLESS_QUERY])).length === 0;
+      await assertRejects(() => dedicated.run(ENDLESS_QUERY, [], timeoutMs), InstanceError);
+
+      await waitUntil("the backend has exited", hasEnded);
+    });
+
+    await t.step("on a connection that the agent keeps open", async () => {
+      // Connect first, so that the timeout hits the query and not the login.
+      await instance.query("select", [], { connection: "auxiliary" });
+
+      await assertRejects(
+        () => instance.query(ENDLESS_QUERY, [], { connection: "auxiliary", timeoutMs }),
+        InstanceError,
+      );
+
+      await waitUntil("the backend has exited", hasEnded);
     });
   }));

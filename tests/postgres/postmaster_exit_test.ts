@@ -1,3 +1,9 @@
+/**
+ * Tests `waitForExit()`, which notices a postmaster's exit without polling. It watches a pipe whose write end only the
+ * postmaster holds, and resolves to false for a process that it cannot watch. The steps of a test run in order.
+ *
+ * @module
+ */
 import { pidsIn } from "../../base/mod.ts";
 import { assert, assertEquals } from "@std/assert";
 import { type TestInstance, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
@@ -17,38 +23,51 @@ function watchExit(server: TestInstance, pid: number): () => boolean {
   return () => isDetected;
 }
 
-Deno.test("waitForExit() detects the postmaster's exit while a backend survives, and killOrphans() kills that (R23)", () =>
+Deno.test("if the postmaster is killed while a backend survives (R23)", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a");
     const pid = await postmasterOf(server);
     const hasExited = watchExit(server, pid);
-    const [session] = await server.instance.query<{ pid: number }>("select pg_backend_pid() as pid");
-    assert(session);
+    const [backend] = await server.instance.query<{ pid: number }>("select pg_backend_pid() as pid");
+    assert(backend);
 
     // A frozen backend cannot exit with its postmaster.
-    Deno.kill(session.pid, "SIGSTOP");
+    Deno.kill(backend.pid, "SIGSTOP");
     Deno.kill(pid, "SIGKILL");
 
-    await waitUntil("the exit is detected", hasExited);
-    assert(pidsIn(server.dataDir).includes(session.pid));
+    await t.step("waitForExit() does not wait for the backend", async () => {
+      await waitUntil("the exit is detected", hasExited);
 
-    await server.instance.processes.killOrphans();
-    await waitUntil("the backend has exited", () => !server.instance.processes.isOccupied());
+      assert(pidsIn(server.dataDir).includes(backend.pid));
+    });
+
+    await t.step("killOrphans() kills the backend", async () => {
+      await server.instance.processes.killOrphans();
+
+      await waitUntil("no process is left", () => !server.instance.processes.isOccupied());
+    });
   }));
 
-Deno.test("waitForExit() detects a clean stop, and returns false for a process that it cannot watch", () =>
+Deno.test("waitForExit()", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a");
     const pid = await postmasterOf(server);
     const hasExited = watchExit(server, pid);
-    const [child] = pidsIn(server.dataDir).filter((other) => other !== pid);
-    assert(child !== undefined);
 
-    // Only the postmaster holds the write end of the pipe that is watched, so a child cannot be watched.
-    assertEquals(await server.instance.processes.waitForExit(child), false);
+    await t.step("returns false for a child of the postmaster", async () => {
+      const childPid = pidsIn(server.dataDir).find((other) => other !== pid);
+      assert(childPid !== undefined);
 
-    await server.instance.stop("fast");
-    await waitUntil("the exit is detected", hasExited);
+      assertEquals(await server.instance.processes.waitForExit(childPid), false);
+    });
 
-    assertEquals(await server.instance.processes.waitForExit(pid), false);
+    await t.step("detects a clean stop", async () => {
+      await server.instance.stop("fast");
+
+      await waitUntil("the exit is detected", hasExited);
+    });
+
+    await t.step("returns false for a postmaster that has already exited", async () => {
+      assertEquals(await server.instance.processes.waitForExit(pid), false);
+    });
   }));

@@ -1,80 +1,101 @@
 /**
- * Tests the configuration that pgraft owns. `files.render()` writes it, and returns whether a file has changed. "Drift"
- * lists the owned parameters whose running value differs from the rendered one.
+ * Tests the configuration that pgraft owns, with real servers. `files.render()` writes it, and returns whether a file
+ * has changed. `STANDALONE` has no upstream, and rejects clients. "Drift" lists the owned parameters whose running
+ * value differs from the rendered one. The steps of a test share its servers, and run in order.
  *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
-import { basename, dirname } from "node:path";
+import { assert, assertEquals, assertNotEquals, assertNotMatch } from "@std/assert";
+import { join } from "node:path";
+import { pathExists } from "../../base/mod.ts";
 import {
   ABSENT_STANDBY,
   allProcessTitles,
+  type InstanceKit,
   LIMIT_MS,
   LOGIN,
   PASSWORD,
   PROGRAMS,
   ROLES,
   STANDALONE,
+  type TestInstance,
   waitUntil,
   withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
 import { createScramVerifier } from "../../pg/protocol/mod.ts";
 import { NO_CONTENT } from "../../pg/instance/initial_content.ts";
 
-async function exists(path: string): Promise<boolean> {
-  const names = await Array.fromAsync(Deno.readDir(dirname(path)));
-  return names.some(({ name }) => name === basename(path));
-}
-
 const LIMIT = { timeoutMs: LIMIT_MS };
 const WITH_SYNC_STANDBY = { ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY };
 
-Deno.test("render() reverts ALTER SYSTEM for the parameters that pgraft owns, and keeps the others (R27)", () =>
+async function settingOf({ instance }: TestInstance, name: string): Promise<string | undefined> {
+  const [row] = await instance.query<{ value: string }>("select current_setting($1) as value", [name]);
+  return row?.value;
+}
+
+Deno.test("render() and ALTER SYSTEM (R27)", (t) =>
   withInstances(async (kit) => {
-    const { instance } = await kit.primary("a");
+    const server = await kit.primary("a");
+    const { instance } = server;
     await instance.query("alter system set work_mem = '7MB'");
-    assertEquals(await instance.files.render(WITH_SYNC_STANDBY), true);
-    await instance.reload();
-    assertEquals((await instance.status.observe(LIMIT)).drift, []);
 
-    await instance.query("alter system set synchronous_standby_names = '*'");
-    await instance.query("alter system set primary_conninfo = 'host=nowhere'");
-    await instance.reload();
-    const { drift } = await instance.status.observe(LIMIT);
-    assertEquals(drift.map(({ name, actual }) => [name, actual]), [
-      ["primary_conninfo", "host=nowhere"],
-      ["synchronous_standby_names", "*"],
-    ]);
+    await t.step("newly rendered settings apply without drift", async () => {
+      const hasChanged = await instance.files.render(WITH_SYNC_STANDBY);
+      await instance.reload();
 
-    assertEquals(await instance.files.render(WITH_SYNC_STANDBY), true);
-    await instance.reload();
-    const status = await instance.status.observe(LIMIT);
-    assertEquals(status.drift, []);
-    assertEquals(status.settings.get("synchronous_standby_names"), ABSENT_STANDBY);
-    const [shown] = await instance.query<{ work_mem: string }>("show work_mem");
-    assertEquals(shown?.work_mem, "7MB");
-    assertEquals(await instance.files.render(WITH_SYNC_STANDBY), false);
+      assert(hasChanged);
+      assertEquals((await instance.status.observe(LIMIT)).drift, []);
+    });
+
+    await t.step("ALTER SYSTEM of an owned parameter shows as drift", async () => {
+      await instance.query("alter system set synchronous_standby_names = '*'");
+      await instance.query("alter system set primary_conninfo = 'host=nowhere'");
+      await instance.reload();
+
+      const { drift } = await instance.status.observe(LIMIT);
+      assertEquals(drift.map(({ name, actual }) => ({ name, actual })), [
+        { name: "primary_conninfo", actual: "host=nowhere" },
+        { name: "synchronous_standby_names", actual: "*" },
+      ]);
+    });
+
+    await t.step("render() reverts the owned parameters", async () => {
+      const hasChanged = await instance.files.render(WITH_SYNC_STANDBY);
+      await instance.reload();
+
+      assert(hasChanged);
+      const { drift, settings } = await instance.status.observe(LIMIT);
+      assertEquals(drift, []);
+      assertEquals(settings.get("synchronous_standby_names"), ABSENT_STANDBY);
+    });
+
+    await t.step("render() has kept ALTER SYSTEM of another parameter", async () => {
+      assertEquals(await settingOf(server, "work_mem"), "7MB");
+    });
+
+    await t.step("render() changes nothing if the files are current", async () => {
+      assertEquals(await instance.files.render(WITH_SYNC_STANDBY), false);
+    });
   }));
 
 Deno.test("ALTER SYSTEM cannot override the parameters on the server's command line (R24, R27)", () =>
   withInstances(async (kit) => {
-    const { instance } = await kit.primary("a");
-    for (const name of ["fsync = off", "restart_after_crash = on", "hba_file = '/none'"]) {
-      await instance.query(`alter system set ${name}`);
-    }
+    const server = await kit.primary("a");
+    await server.instance.query("alter system set fsync = off");
+    await server.instance.query("alter system set restart_after_crash = on");
+    // If this applied, the server would not start.
+    await server.instance.query("alter system set hba_file = '/none'");
 
-    await instance.stop("fast");
-    await instance.start();
+    await server.instance.stop("fast");
+    await server.instance.start();
 
-    const rows = await instance.query<{ name: string; setting: string }>(
-      "select name, setting from pg_settings where name in ('fsync', 'restart_after_crash') order by 1",
-    );
-    assertEquals(rows.map(({ setting }) => setting), ["on", "off"]);
+    assertEquals(await settingOf(server, "fsync"), "on");
+    assertEquals(await settingOf(server, "restart_after_crash"), "off");
   }));
 
-Deno.test("the user's parameters apply, except those that pgraft owns or needs higher", () =>
+Deno.test("a user's parameter", (t) =>
   withInstances(async (kit) => {
-    const { instance } = await kit.primary("a", {
+    const server = await kit.primary("a", {
       parameters: new Map([
         ["work_mem", "9MB"],
         ["max_wal_senders", "17"],
@@ -83,143 +104,199 @@ Deno.test("the user's parameters apply, except those that pgraft owns or needs h
         ["search_path", `"a'b", public`],
       ]),
     });
-    const show = async (name: string): Promise<string | undefined> =>
-      (await instance.query<{ value: string }>("select current_setting($1) as value", [name]))[0]?.value;
 
-    assertEquals(await show("work_mem"), "9MB");
-    assertEquals(await show("max_wal_senders"), "17");
-    assertEquals(await show("max_replication_slots"), "10");
-    assertEquals(await show("fsync"), "on");
-    // The agent's sessions override search_path, so read it from the file.
-    const [row] = await instance.query<{ setting: string }>(
-      "select setting from pg_file_settings where name = 'search_path' order by seqno desc",
-    );
-    assertEquals(row?.setting, `"a'b", public`);
+    await t.step("applies if pgraft does not need it", async () => {
+      assertEquals(await settingOf(server, "work_mem"), "9MB");
+    });
+
+    await t.step("applies if it is above pgraft's minimum", async () => {
+      assertEquals(await settingOf(server, "max_wal_senders"), "17");
+    });
+
+    await t.step("is raised if it is below pgraft's minimum", async () => {
+      assertEquals(await settingOf(server, "max_replication_slots"), "10");
+    });
+
+    await t.step("is ignored if pgraft owns it, even in upper case", async () => {
+      assertEquals(await settingOf(server, "fsync"), "on");
+    });
+
+    await t.step("keeps the quotes in its value", async () => {
+      // pgraft's sessions override search_path, so read it from the file.
+      const [row] = await server.instance.query<{ setting: string }>(
+        "select setting from pg_file_settings where name = 'search_path' order by seqno desc",
+      );
+
+      assertEquals(row?.setting, `"a'b", public`);
+    });
   }));
 
-Deno.test("a primary that is started with pg_ctl becomes a standby that has no upstream and rejects clients (R25)", () =>
+/** Starts the server as an operator would, without pgraft's command line. */
+async function startWithPgCtl({ options: { binaries, runDir }, dataDir, port }: TestInstance): Promise<void> {
+  const serverOptions = `-p ${port} -k ${runDir} -c listen_addresses=127.0.0.1`;
+  const { success, stderr } = await new Deno.Command(`${binaries.dir}/pg_ctl`, {
+    args: ["start", "-w", "-D", dataDir, "-l", `${runDir}/foreign.log`, "-o", serverOptions],
+    stdout: "null",
+  }).output();
+  assert(success, new TextDecoder().decode(stderr));
+}
+
+Deno.test("a former primary that is started with pg_ctl (R25)", (t) =>
   withInstances(async (kit) => {
-    const a = await kit.primary("a", { hbaRules: [{ name: "all", rule: "host all all all trust" }] });
-    await a.instance.files.render({ ...STANDALONE, hba: "open" });
-    await a.instance.stop("fast");
+    const server = await kit.primary("a", { hbaRules: [{ name: "all", rule: "host all all all trust" }] });
+    const { instance } = server;
+    await instance.files.render({ ...STANDALONE, hba: "open" });
+    await instance.stop("fast");
 
-    const { binaries, runDir } = a.options;
-    const { success, stderr } = await new Deno.Command(`${binaries.dir}/pg_ctl`, {
-      args: [
-        "start",
-        "-w",
-        "-D",
-        a.dataDir,
-        "-l",
-        `${runDir}/foreign.log`,
-        "-o",
-        `-p ${a.port} -k ${runDir} -c listen_addresses=127.0.0.1`,
-      ],
-      stdout: "null",
-    }).output();
-    assert(success, new TextDecoder().decode(stderr));
+    await startWithPgCtl(server);
 
-    const status = await a.instance.status.observe(LIMIT);
-    assertEquals([status.inRecovery, status.receiver], [true, null]);
-    // The user's `trust` rule is not in effect. Only the agent's own rule remains.
-    const rows = await a.instance.query<{ user_name: string[] }>(
-      "select user_name from pg_hba_file_rules where auth_method not in ('scram-sha-256', 'reject')",
-    );
-    assertEquals(rows, [{ user_name: ["postgres"] }]);
-    assert(await a.instance.processes.postmaster() !== null);
+    await t.step("is a standby without an upstream", async () => {
+      const { inRecovery, receiver } = await instance.status.observe(LIMIT);
+
+      assertEquals(inRecovery, true);
+      assertEquals(receiver, null);
+    });
+
+    await t.step("ignores the user's trust rule, and admits only pgraft's superuser without a password", async () => {
+      const rules = await instance.query<{ user_name: string[] }>(
+        "select user_name from pg_hba_file_rules where auth_method not in ('scram-sha-256', 'reject')",
+      );
+
+      assertEquals(rules, [{ user_name: ["postgres"] }]);
+    });
+
+    await t.step("has a postmaster that pgraft finds", async () => {
+      assertNotEquals(await instance.processes.postmaster(), null);
+    });
   }));
 
-Deno.test("an adopted directory's pg_hba.conf is backed up", () =>
+Deno.test("keepClosed() moves a foreign pg_hba.conf to a backup, which a second call does not overwrite", () =>
   withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     await Deno.writeTextFile(`${dataDir}/pg_hba.conf`, "host all all all trust\n");
 
-    // The second call must not overwrite the backup.
     await instance.keepClosed();
     await instance.keepClosed();
 
     assertEquals(await Deno.readTextFile(`${dataDir}/pg_hba.conf.before-pgraft`), "host all all all trust\n");
-    const rewritten = await Deno.readTextFile(`${dataDir}/pg_hba.conf`);
-    assert(!rewritten.includes("trust"));
+    assertNotMatch(await Deno.readTextFile(`${dataDir}/pg_hba.conf`), /trust/);
   }));
 
-Deno.test("passwords appear in no process list, log or configuration file", () =>
+/** The end of `PASSWORD`, which no escaping changes. */
+const PASSWORD_END = "et-9f3";
+
+function linesWithPassword(texts: readonly string[]): string[] {
+  return texts.flatMap((text) => text.split("\n")).filter((line) => line.includes(PASSWORD_END));
+}
+
+/**
+ * Runs everything that handles a password: initdb of server c, a clone from a to b, a change of roles and a rewind.
+ * Returns samples of the process list from that time, and pgraft's log.
+ */
+async function usePasswords(kit: InstanceKit): Promise<{ processLists: string[]; log: string[] }> {
+  const processLists: string[] = [];
+  const sampler = setInterval(() => processLists.push(allProcessTitles()), 5);
+  try {
+    const { instance } = await kit.make("c");
+    await instance.bootstrap.initialize({
+      firstContent: {
+        ...NO_CONTENT,
+        superuserPassword: PASSWORD,
+        user: { name: "app", password: PASSWORD },
+        // The sleep keeps the single-user server alive until a sample shows it.
+        sql: { path: "/x.sql", text: "select pg_sleep(0.1)" },
+      },
+    });
+
+    const primary = await kit.primary("a");
+    const standby = await kit.standby("b", primary);
+    const roles = new Map([...ROLES, ["pgraft_replication_2", createScramVerifier(PASSWORD)]]);
+    await primary.instance.logins.setReplicationRoles(roles, LIMIT);
+
+    await standby.instance.stop("fast");
+    const source = { host: "127.0.0.1", port: primary.port };
+    // With nothing to do, pg_rewind can end between two samples, so it is repeated.
+    await waitUntil("pg_rewind is seen", async () => {
+      await standby.instance.rejoin.rewind({ reason: { kind: "scratch" }, source, ...LOGIN, ...LIMIT });
+      return !PROGRAMS.hasRewind || processLists.some((list) => list.includes("pg_rewind"));
+    });
+    return { processLists, log: [...primary.log, ...standby.log] };
+  } finally {
+    clearInterval(sampler);
+  }
+}
+
+Deno.test("passwords stay secret", (t) =>
   withInstances(async (kit) => {
-    const observedTexts: string[] = [];
-    const processWatcher = setInterval(() => observedTexts.push(allProcessTitles()), 5);
-    try {
-      // Run everything that handles a password: initdb, a clone, a change of roles and a rewind.
-      const { instance } = await kit.make("c");
-      await instance.bootstrap.initialize({
-        firstContent: {
-          ...NO_CONTENT,
-          superuserPassword: PASSWORD,
-          user: { name: "app", password: PASSWORD },
-          sql: { path: "/x.sql", text: "select pg_sleep(0.1)" },
-        },
-      });
-      const a = await kit.primary("a");
-      const b = await kit.standby("b", a);
-      const members = new Map([["pgraft_replication_2", createScramVerifier(PASSWORD)]]);
-      await a.instance.logins.setReplicationRoles(new Map([...ROLES, ...members]), LIMIT);
-      await b.instance.stop("fast");
-      // With nothing to do, pg_rewind can end between two looks at the process list.
-      await waitUntil("pg_rewind is seen", async () => {
-        await b.instance.rejoin.rewind({
-          reason: { kind: "scratch" },
-          ...LOGIN,
-          source: { host: "127.0.0.1", port: a.port },
-          timeoutMs: LIMIT_MS,
-        });
-        return !PROGRAMS.hasRewind || observedTexts.some((text) => text.includes("pg_rewind"));
-      });
+    const readFiles = (...paths: string[]) => Promise.all(paths.map((path) => Deno.readTextFile(join(kit.root, path))));
 
-      const files = ["a/postgresql.conf", "a/postgresql.auto.conf", "b/postgresql.auto.conf", "b/pg_hba.conf"].concat([
-        "a.run/server.log",
-        "b.run/server.log",
-      ]);
-      for (const file of files) {
-        observedTexts.push(await Deno.readTextFile(`${kit.root}/${file}`));
-      }
-      observedTexts.push(...a.log, ...b.log);
-      for (const dir of ["a.run", "b.run"]) {
-        const { mode } = await Deno.stat(`${kit.root}/${dir}/passfile`);
-        assertEquals((mode ?? 0) & 0o777, 0o600);
-      }
-    } finally {
-      clearInterval(processWatcher);
-    }
+    const { processLists, log } = await usePasswords(kit);
 
-    // The samples did catch each program.
-    const expectedPrograms = [
-      "initdb",
-      "--single",
-      ...PROGRAMS.hasBaseBackup ? ["pg_basebackup"] : [],
-      ...PROGRAMS.hasRewind ? ["pg_rewind"] : [],
-    ];
-    for (const name of expectedPrograms) {
-      assert(observedTexts.some((text) => text.includes(name)), name);
-    }
-    assertEquals(await exists(`${kit.root}/c.run/initdb.password`), false);
-    // This is the end of the kit's password.
-    assertEquals(observedTexts.flatMap((text) => text.split("\n")).filter((line) => line.includes("et-9f3")), []);
+    await t.step("no program shows one in the process list", () => {
+      const programs = ["initdb", "--single"];
+      if (PROGRAMS.hasBaseBackup) programs.push("pg_basebackup");
+      if (PROGRAMS.hasRewind) programs.push("pg_rewind");
+
+      for (const name of programs) assert(processLists.some((list) => list.includes(name)), `no sample has ${name}`);
+      assertEquals(linesWithPassword(processLists), []);
+    });
+
+    await t.step("no configuration file has one", async () => {
+      const texts = await readFiles(
+        "a/postgresql.conf",
+        "a/postgresql.auto.conf",
+        "b/postgresql.auto.conf",
+        "b/pg_hba.conf",
+      );
+
+      assertEquals(linesWithPassword(texts), []);
+    });
+
+    await t.step("no log has one", async () => {
+      const serverLogs = await readFiles("a.run/server.log", "b.run/server.log");
+
+      assertEquals(linesWithPassword(serverLogs), []);
+      assertEquals(linesWithPassword(log), []);
+    });
+
+    await t.step("only the owner can read a passfile", async () => {
+      for (const path of ["a.run/passfile", "b.run/passfile"]) {
+        const { mode } = await Deno.stat(join(kit.root, path));
+
+        assertEquals((mode ?? 0) & 0o777, 0o600, path);
+      }
+    });
+
+    await t.step("initdb's password file is removed", async () => {
+      assertEquals(await pathExists(join(kit.root, "c.run/initdb.password")), false);
+    });
   }));
 
-Deno.test("setSlots() creates and drops pgraft's slots on a primary and a standby, and keeps other slots (T23)", () =>
+async function slotsOf({ instance }: TestInstance): Promise<string[]> {
+  const rows = await instance.query<{ name: string }>("select slot_name as name from pg_replication_slots order by 1");
+  return rows.map(({ name }) => name);
+}
+
+Deno.test("setSlots() replaces pgraft's slots (T23)", (t) =>
   withInstances(async (kit) => {
-    const a = await kit.primary("a");
-    const b = await kit.standby("b", a);
-    await a.instance.query("select pg_create_physical_replication_slot('backup_tool')");
+    const primary = await kit.primary("a");
+    const standby = await kit.standby("b", primary);
 
-    for (const { instance } of [a, b]) {
-      await instance.slots.setSlots(["pgraft_c", "pgraft_b"]);
-      await instance.slots.setSlots(["pgraft_d"]);
-    }
+    await t.step("on a primary, even one that is in use, but keeps another tool's slot", async () => {
+      await primary.instance.query("select pg_create_physical_replication_slot('backup_tool')");
+      // The standby streams from pgraft_b.
+      await primary.instance.slots.setSlots(["pgraft_c", "pgraft_b"]);
 
-    const names = async (text: string, server = a): Promise<string[]> =>
-      (await server.instance.query<{ name: string }>(text)).map(({ name }) => name);
-    const slotQuery = "select slot_name as name from pg_replication_slots order by 1";
-    // The slot pgraft_b is dropped although b was streaming from it.
-    assertEquals(await names(slotQuery), ["backup_tool", "pgraft_d"]);
-    assertEquals(await names(slotQuery, b), ["pgraft_d"]);
+      await primary.instance.slots.setSlots(["pgraft_d"]);
+
+      assertEquals(await slotsOf(primary), ["backup_tool", "pgraft_d"]);
+    });
+
+    await t.step("on a standby", async () => {
+      await standby.instance.slots.setSlots(["pgraft_c", "pgraft_b"]);
+
+      await standby.instance.slots.setSlots(["pgraft_d"]);
+
+      assertEquals(await slotsOf(standby), ["pgraft_d"]);
+    });
   }));

@@ -1,5 +1,15 @@
-import { assert, assertEquals } from "@std/assert";
-import { listNames } from "../../base/mod.ts";
+/**
+ * Tests `rewind()`, which runs pg_rewind so that an old primary can follow the new one, with real servers.
+ *
+ * Its result is "done", "not_started" if it may be tried again, or "failed" if a clone is needed. A data directory is
+ * "present" while it can be used. `STANDALONE` is a configuration without an upstream, and `createFillerHistory(n)`
+ * makes the next promotion choose timeline n. The steps of a test share its servers, and run in order.
+ *
+ * @module
+ */
+import { assert, assertEquals, assertGreater, assertMatch } from "@std/assert";
+import { listNames, pathExists, present } from "../../base/mod.ts";
+import type { Instance } from "../../pg/instance/mod.ts";
 import {
   cloneFrom,
   following,
@@ -19,309 +29,289 @@ import {
 import { segmentOf, segmentOfName } from "../../pg/instance/wal/file_names.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
+/** The kit's servers have small WAL segments. */
+const SEGMENT_BYTES = 1024 * 1024;
+const NEW_PRIMARY_TIMELINE = 6;
 
-interface DivergedPair {
+type Rewind = Instance["rejoin"]["rewind"];
+
+interface Pair {
   readonly oldPrimary: TestInstance;
   readonly newPrimary: TestInstance;
+}
+
+interface DivergedPair extends Pair {
+  /** Where the new primary's timeline branches off. */
   readonly switchLsn: number;
 }
 
-/**
- * Promotes a standby to timeline 6 while its primary still runs. Both have row 1, and only the new primary has row 2.
- * The old one then runs `writeAlone` and crashes. If `sealed`, it recovers and shuts down cleanly, as in R12.
- */
-async function diverge(
-  kit: InstanceKit,
-  writeAlone: (oldPrimary: TestInstance) => Promise<unknown>,
-  { sealed } = { sealed: true },
-): Promise<DivergedPair> {
+/** Promotes a standby while its primary still runs. Both have row 1, and only the new primary has row 2. */
+async function startSplitBrain(kit: InstanceKit): Promise<DivergedPair> {
   const oldPrimary = await kit.primary("a");
   await writeRow(oldPrimary, 1);
   const newPrimary = await kit.standby("b", oldPrimary);
-  await waitUntil("b has the row", () => hasReplayedAll(newPrimary, oldPrimary));
+  await waitUntil("the standby has the row", () => hasReplayedAll(newPrimary, oldPrimary));
 
-  await newPrimary.instance.files.render(STANDALONE);
-  await newPrimary.instance.reload();
-  await waitUntil(
-    "the walreceiver has exited",
-    async () => (await newPrimary.instance.status.observe(LIMIT)).receiver === null,
-  );
-  await newPrimary.instance.slots.setSlots(["pgraft_a"]);
-  await newPrimary.instance.wal.createFillerHistory(6);
-  await newPrimary.instance.promote(LIMIT);
+  const { instance } = newPrimary;
+  await instance.files.render(STANDALONE);
+  await instance.reload();
+  await waitUntil("the walreceiver has exited", async () => (await instance.status.observe(LIMIT)).receiver === null);
+  await instance.slots.setSlots(["pgraft_a"]);
+  await instance.wal.createFillerHistory(NEW_PRIMARY_TIMELINE);
+  await instance.promote(LIMIT);
   await writeRow(newPrimary, 2);
 
-  await writeAlone(oldPrimary);
-  await oldPrimary.instance.stop("immediate");
-  await oldPrimary.instance.files.render(STANDALONE);
-  if (sealed) {
-    await oldPrimary.instance.start();
-    await oldPrimary.instance.stop("fast");
-  }
-
-  const branch = await newPrimary.instance.wal.history(6);
-  assert(branch !== null);
-  return { oldPrimary, newPrimary, switchLsn: branch.switchLsn };
+  const { switchLsn } = present(await instance.wal.history(NEW_PRIMARY_TIMELINE), "a history");
+  return { oldPrimary, newPrimary, switchLsn };
 }
 
-function sourceOf(server: TestInstance): { host: string; port: number } {
-  return { host: "127.0.0.1", port: server.port };
+async function crash({ instance }: TestInstance): Promise<void> {
+  await instance.stop("immediate");
+  await instance.files.render(STANDALONE);
 }
 
-async function startFollowing({ oldPrimary, newPrimary }: DivergedPair): Promise<void> {
+/** Crashes a server, lets it recover as a standby, and stops it cleanly, as pgraft does with an old primary (R12). */
+async function crashAndRecover(server: TestInstance): Promise<void> {
+  await crash(server);
+  await server.instance.start();
+  await server.instance.stop("fast");
+}
+
+/** Creates a running new primary with the rows 1 and 2, and a stopped old primary with the rows 1 and 3. */
+async function diverge(kit: InstanceKit): Promise<DivergedPair> {
+  const pair = await startSplitBrain(kit);
+  await writeRow(pair.oldPrimary, 3);
+  await crashAndRecover(pair.oldPrimary);
+  return pair;
+}
+
+function addressOf({ port }: TestInstance): { host: string; port: number } {
+  return { host: "127.0.0.1", port };
+}
+
+function rewind({ oldPrimary, newPrimary }: Pair, options: Partial<Parameters<Rewind>[0]> = {}): ReturnType<Rewind> {
+  // The reason says why the old primary's data may be destroyed.
+  const defaults = { source: addressOf(newPrimary), reason: { kind: "scratch" }, ...LOGIN, ...LIMIT } as const;
+  return oldPrimary.instance.rejoin.rewind({ ...defaults, ...options });
+}
+
+async function dataStateOf({ instance }: TestInstance): Promise<string> {
+  return (await instance.data.inspect()).kind;
+}
+
+async function startFollowing({ oldPrimary, newPrimary }: Pair): Promise<void> {
   await oldPrimary.instance.files.render(following(newPrimary, "a"));
   await oldPrimary.instance.start();
   await waitUntil("the old primary streams", () => isStreaming(oldPrimary));
   await waitUntil("the old primary has caught up", () => hasReplayedAll(oldPrimary, newPrimary));
 }
 
-/** Asserts that the old primary is rewound, streams, and has exactly the new primary's rows. */
-async function assertRewinds(pair: DivergedPair): Promise<void> {
+/** Asserts that a rewind makes the old primary a streaming standby with exactly the new primary's rows. */
+async function assertRewinds(pair: Pair): Promise<void> {
+  // pg_rewind sees the source's new timeline only after a checkpoint.
+  await pair.newPrimary.instance.checkpoint(LIMIT);
+
+  assertEquals(await rewind(pair), { kind: "done" });
+
+  assert(await pathExists(`${pair.oldPrimary.dataDir}/standby.signal`));
+  await startFollowing(pair);
+  assertEquals(await readRows(pair.oldPrimary), [1, 2]);
+}
+
+/** Registers a test that is skipped without pg_rewind. */
+function testRewind(name: string, test: (kit: InstanceKit, t: Deno.TestContext) => Promise<void>): void {
+  Deno.test(name, { ignore: !PROGRAMS.hasRewind }, (t) => withInstances((kit) => test(kit, t)));
+}
+
+testRewind("if the old primary has two commits of its own (R29)", async (kit, t) => {
+  const pair = await startSplitBrain(kit);
+  const { oldPrimary, switchLsn } = pair;
+  await writeRow(oldPrimary, 3);
+  await oldPrimary.instance.status.probe(LIMIT);
+  await writeRow(oldPrimary, 4);
+  await crashAndRecover(oldPrimary);
+
+  await t.step("countDiscardedWal() counts them, but not the health probe between them", async () => {
+    const discarded = present(await oldPrimary.instance.wal.countDiscardedWal(switchLsn), "a count");
+
+    assertEquals(discarded.commits, 2);
+    assertGreater(discarded.bytes, 0);
+  });
+
+  await t.step("rewind() discards them", () => assertRewinds(pair));
+});
+
+/** Moves on by three segments, and removes those up to `lsn`, as a checkpoint does when no slot retains them. */
+async function removeWalUpTo({ instance, dataDir }: TestInstance, lsn: number): Promise<void> {
+  for (let count = 0; count < 3; count++) {
+    await instance.query("select pg_switch_wal()", [], LIMIT);
+    await instance.checkpoint(LIMIT);
+  }
+  const segments = (await listNames(`${dataDir}/pg_wal`)).filter((name) => /^[0-9A-F]{24}$/.test(name));
+  for (const name of segments) {
+    const isOld = segmentOfName(name, SEGMENT_BYTES) <= segmentOf(lsn, SEGMENT_BYTES);
+    if (isOld) await Deno.remove(`${dataDir}/pg_wal/${name}`);
+  }
+}
+
+testRewind("rewind() removes the discarded WAL even if the source has lost the fork's segment (T42)", async (kit) => {
+  const pair = await diverge(kit);
+  await removeWalUpTo(pair.newPrimary, pair.switchLsn);
+
+  const result = await rewind(pair);
+
+  assertEquals(result, { kind: "done" });
+  const remaining = await pair.oldPrimary.instance.wal.countDiscardedWal(pair.switchLsn);
+  assertEquals(remaining?.commits ?? 0, 0);
+});
+
+testRewind("rewind() recovers a crashed primary first (T18, R29)", async (kit) => {
+  const pair = await startSplitBrain(kit);
+  await writeRow(pair.oldPrimary, 3);
+  await crash(pair.oldPrimary);
+
+  await assertRewinds(pair);
+});
+
+testRewind("rewind() works if only a health probe has diverged, which changes no page (R9, R29)", async (kit) => {
+  const pair = await startSplitBrain(kit);
+  const { oldPrimary, switchLsn } = pair;
+  await oldPrimary.instance.status.probe(LIMIT);
+  await crashAndRecover(oldPrimary);
+  assertEquals((await oldPrimary.instance.wal.countDiscardedWal(switchLsn))?.commits, 0);
+
+  await assertRewinds(pair);
+});
+
+testRewind("rewind() leaves the data unchanged if it cannot reach its source", async (kit) => {
+  const pair = await diverge(kit);
+  await pair.newPrimary.instance.stop("fast");
+
+  const result = await rewind(pair);
+
+  assertEquals(result.kind, "not_started");
+  assertEquals(await dataStateOf(pair.oldPrimary), "present");
+  await pair.oldPrimary.instance.start();
+  assertEquals(await readRows(pair.oldPrimary), [1, 3]);
+});
+
+testRewind("rewind() leaves the data usable if its source refuses the connection after the dry run", async (kit) => {
+  const pair = await diverge(kit);
+  await pair.newPrimary.instance.checkpoint(LIMIT);
+  const source = addressOf(pair.newPrimary);
+  // Nothing listens on the stopped server's port.
+  const switchToClosedPort = (): void => {
+    source.port = pair.oldPrimary.port;
+  };
+
+  const result = await rewind(pair, { source, onProgress: switchToClosedPort });
+
+  assertEquals(result.kind, "not_started");
+  assertEquals(await dataStateOf(pair.oldPrimary), "present");
+});
+
+testRewind("if a rewind is aborted after it has begun (R29)", async (kit, t) => {
+  const pair = await diverge(kit);
   const { oldPrimary, newPrimary } = pair;
   await newPrimary.instance.checkpoint(LIMIT);
-  const options = { source: sourceOf(newPrimary), ...LOGIN, timeoutMs: LIMIT_MS };
-  assertEquals(await oldPrimary.instance.rejoin.rewind({ ...options, reason: { kind: "scratch" } }), { kind: "done" });
-  await Deno.stat(`${oldPrimary.dataDir}/standby.signal`);
-  await startFollowing(pair);
-  assertEquals(await readRows(oldPrimary), [1, 2]);
-}
 
-/** Without pg_rewind there is nothing to test. */
-function testRewind(name: string, fn: () => Promise<void>): void {
-  Deno.test({ name, ignore: !PROGRAMS.hasRewind, fn });
-}
+  await t.step("the data directory is marked as unusable", async () => {
+    const controller = new AbortController();
+    const rewinding = rewind(pair, { signal: controller.signal });
+    await waitUntil("the rewind's marker file exists", () => pathExists(`${oldPrimary.dataDir}.rewinding`));
 
-testRewind("rewind() discards the commits that only the old primary has (R29)", () =>
-  withInstances(async (kit) => {
-    const pair = await diverge(kit, async (oldPrimary) => {
-      await writeRow(oldPrimary, 3);
-      await oldPrimary.instance.status.probe(LIMIT);
-      await writeRow(oldPrimary, 4);
-    });
-    const { oldPrimary, switchLsn } = pair;
+    controller.abort();
 
-    const discarded = await oldPrimary.instance.wal.countDiscardedWal(switchLsn);
-    assertEquals(discarded?.commits, 2);
-    assert((discarded?.bytes ?? 0) > 0);
+    assertEquals((await rewinding).kind, "failed");
+    const state = await oldPrimary.instance.data.inspect();
+    assert(state.kind === "unusable");
+    assertMatch(state.reason, /did not finish/);
+  });
 
+  await t.step("a clone repairs it", async () => {
+    await oldPrimary.instance.rejoin.clone(cloneFrom(newPrimary));
+
+    await startFollowing(pair);
+    assertEquals(await readRows(oldPrimary), [1, 2]);
+  });
+
+  await t.step("dropOld() leaves only the two servers' data and run directories", async () => {
+    await oldPrimary.instance.data.dropOld({ kind: "scratch" });
+
+    assertEquals(await listNames(kit.root), ["a", "a.run", "b", "b.run"]);
+  });
+});
+
+testRewind("rewind() asks for a clone if pg_rewind finds nothing to do (R29)", async (kit) => {
+  const oldPrimary = await kit.primary("a");
+  const newPrimary = await kit.standby("b", oldPrimary);
+  // A WAL receiver reports "streaming" before it has requested WAL. It would then miss the shutdown checkpoint.
+  await writeRow(oldPrimary, 1);
+  await waitUntil("the standby has the row", () => hasReplayedAll(newPrimary, oldPrimary));
+  // After a clean stop, the standby has all of the old primary's WAL.
+  await oldPrimary.instance.stop("fast");
+  await newPrimary.instance.promote(LIMIT);
+  await newPrimary.instance.checkpoint(LIMIT);
+
+  const result = await rewind({ oldPrimary, newPrimary });
+
+  assert(result.kind === "failed", JSON.stringify(result));
+  assertMatch(result.why, /clone/);
+  assertEquals(await dataStateOf(oldPrimary), "present");
+});
+
+// pgraft finds a directory's processes by their working directory, which also works after its own restart.
+testRewind("a hanging pg_rewind occupies the data directory until it is aborted (R23)", async (kit) => {
+  const pair = await diverge(kit);
+  const { processes } = pair.oldPrimary.instance;
+  // With the source frozen, pg_rewind hangs while it connects.
+  const { pid } = present(await pair.newPrimary.instance.processes.postmaster(), "a postmaster");
+  Deno.kill(pid, "SIGSTOP");
+  using cleanup = new DisposableStack();
+  cleanup.defer(() => Deno.kill(pid, "SIGCONT"));
+  const controller = new AbortController();
+
+  const rewinding = rewind(pair, { signal: controller.signal });
+  await waitUntil("pg_rewind is found", () => processes.isOccupied());
+  controller.abort();
+
+  assertEquals((await rewinding).kind, "not_started");
+  assertEquals(processes.isOccupied(), false);
+});
+
+testRewind("if the old primary is on a higher timeline than its source (R48)", async (kit, t) => {
+  const pair = await diverge(kit);
+  const { oldPrimary, newPrimary, switchLsn } = pair;
+  await oldPrimary.instance.start();
+  await oldPrimary.instance.wal.createFillerHistory(NEW_PRIMARY_TIMELINE + 2);
+  await oldPrimary.instance.promote(LIMIT);
+  await oldPrimary.instance.stop("fast");
+  await newPrimary.instance.checkpoint(LIMIT);
+
+  await t.step("rewind() rejects a later fork than the caller expects", async () => {
+    const result = await rewind(pair, { latestForkLsn: switchLsn - 1 });
+
+    assertEquals(result, { kind: "failed", why: "pg_rewind reported a later point of divergence than expected" });
+  });
+
+  await t.step("without that bound, rewind() leaves no WAL of the higher timeline", async () => {
     await assertRewinds(pair);
-  }));
 
-testRewind(
-  "rewind() removes the discarded WAL even if the source no longer has the segment of the divergence (T42)",
-  () =>
-    withInstances(async (kit) => {
-      const { oldPrimary, newPrimary, switchLsn } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
-
-      for (const _ of [1, 2, 3]) {
-        await newPrimary.instance.query("select pg_switch_wal()", [], LIMIT);
-        await newPrimary.instance.checkpoint(LIMIT);
-      }
-      // Remove the segments up to the divergence, as a checkpoint does when no slot retains them.
-      const segmentBytes = 1 << 20;
-      const files = (await listNames(`${newPrimary.dataDir}/pg_wal`)).filter((name) =>
-        /^[0-9A-F]{24}$/.test(name) && segmentOfName(name, segmentBytes) <= segmentOf(switchLsn, segmentBytes)
-      );
-      for (const name of files) {
-        await Deno.remove(`${newPrimary.dataDir}/pg_wal/${name}`);
-      }
-
-      const source = sourceOf(newPrimary);
-      assertEquals(
-        await oldPrimary.instance.rejoin.rewind({ reason: { kind: "scratch" }, source, ...LOGIN, timeoutMs: LIMIT_MS }),
-        { kind: "done" },
-      );
-      assertEquals((await oldPrimary.instance.wal.countDiscardedWal(switchLsn))?.commits ?? 0, 0);
-    }),
-);
-
-testRewind("rewind() recovers a crashed primary first (T18, R29)", () =>
-  withInstances(async (kit) => {
-    const pair = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3), { sealed: false });
-    await assertRewinds(pair);
-  }));
-
-testRewind(
-  "rewind() works if the only divergent WAL is from probes, which change no page (R9, R29)",
-  () =>
-    withInstances(async (kit) => {
-      const pair = await diverge(kit, (oldPrimary) => oldPrimary.instance.status.probe(LIMIT));
-      const { oldPrimary, switchLsn } = pair;
-      assertEquals((await oldPrimary.instance.wal.countDiscardedWal(switchLsn))?.commits, 0);
-      await assertRewinds(pair);
-    }),
-);
-
-testRewind(
-  "rewind() leaves the data directory unchanged if it cannot reach its source",
-  () =>
-    withInstances(async (kit) => {
-      const { oldPrimary, newPrimary } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
-      await newPrimary.instance.stop("fast");
-
-      const result = await oldPrimary.instance.rejoin.rewind({
-        reason: { kind: "scratch" },
-        ...LOGIN,
-        source: sourceOf(newPrimary),
-        timeoutMs: LIMIT_MS,
-      });
-
-      assertEquals(result.kind, "not_started");
-      assertEquals((await oldPrimary.instance.data.inspect()).kind, "present");
-      await oldPrimary.instance.start();
-      assertEquals(await readRows(oldPrimary), [1, 3]);
-    }),
-);
-
-testRewind(
-  "rewind() leaves the data directory usable if its source refuses the connection after the dry run",
-  () =>
-    withInstances(async (kit) => {
-      const { oldPrimary, newPrimary } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
-      await newPrimary.instance.checkpoint(LIMIT);
-      const source = { ...sourceOf(newPrimary) };
-
-      const result = await oldPrimary.instance.rejoin.rewind({
-        reason: { kind: "scratch" },
-        ...LOGIN,
-        source,
-        timeoutMs: LIMIT_MS,
-        // Nothing listens on the stopped server's port.
-        onProgress: () => source.port = oldPrimary.port,
-      });
-
-      assertEquals(result.kind, "not_started");
-      assertEquals((await oldPrimary.instance.data.inspect()).kind, "present");
-    }),
-);
-
-testRewind(
-  "a killed rewind marks the data directory as unusable, and a clone repairs it (R29)",
-  () =>
-    withInstances(async (kit) => {
-      const pair = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
-      const { oldPrimary, newPrimary } = pair;
-      await newPrimary.instance.checkpoint(LIMIT);
-
-      const abort = new AbortController();
-      const running = oldPrimary.instance.rejoin.rewind({
-        reason: { kind: "scratch" },
-        ...LOGIN,
-        source: sourceOf(newPrimary),
-        timeoutMs: LIMIT_MS,
-        signal: abort.signal,
-      });
-      await waitUntil("the marker file exists", async () => {
-        const names = await Array.fromAsync(Deno.readDir(kit.root));
-        return names.some(({ name }) => name === "a.rewinding");
-      });
-      abort.abort();
-
-      assertEquals((await running).kind, "failed");
-      const state = await oldPrimary.instance.data.inspect();
-      assert(state.kind === "unusable" && /did not finish/.test(state.reason));
-
-      await oldPrimary.instance.rejoin.clone(cloneFrom(newPrimary));
-      await startFollowing(pair);
-      assertEquals(await readRows(oldPrimary), [1, 2]);
-
-      await oldPrimary.instance.data.dropOld({ kind: "scratch" });
-      const names = (await Array.fromAsync(Deno.readDir(kit.root))).map(({ name }) => name);
-      assertEquals(names.toSorted(), ["a", "a.run", "b", "b.run"]);
-    }),
-);
-
-testRewind(
-  "rewind() fails and asks for a clone if pg_rewind finds nothing to do (R29)",
-  () =>
-    withInstances(async (kit) => {
-      const oldPrimary = await kit.primary("a");
-      const newPrimary = await kit.standby("b", oldPrimary);
-      // A WAL receiver reports "streaming" before it has requested WAL. It would then miss the shutdown checkpoint.
-      await writeRow(oldPrimary, 1);
-      await waitUntil("b has the row", () => hasReplayedAll(newPrimary, oldPrimary));
-      await oldPrimary.instance.stop("fast");
-      await newPrimary.instance.promote(LIMIT);
-      await newPrimary.instance.checkpoint(LIMIT);
-
-      const result = await oldPrimary.instance.rejoin.rewind({
-        reason: { kind: "scratch" },
-        ...LOGIN,
-        source: sourceOf(newPrimary),
-        timeoutMs: LIMIT_MS,
-      });
-
-      assert(result.kind === "failed" && /clone/.test(result.why), JSON.stringify(result));
-      assertEquals((await oldPrimary.instance.data.inspect()).kind, "present");
-    }),
-);
-
-testRewind(
-  "pg_rewind runs in the data directory, so that it is found even without its agent (R23)",
-  () =>
-    withInstances(async (kit) => {
-      const { oldPrimary, newPrimary } = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
-      const postmaster = await newPrimary.instance.processes.postmaster();
-      assert(postmaster);
-      const aborting = new AbortController();
-      const { signal } = aborting;
-
-      // With the source frozen, pg_rewind hangs while it connects.
-      Deno.kill(postmaster.pid, "SIGSTOP");
-      try {
-        const source = sourceOf(newPrimary);
-        const rewinding = oldPrimary.instance.rejoin.rewind({
-          reason: { kind: "scratch" },
-          ...LOGIN,
-          source,
-          ...LIMIT,
-          signal,
-        });
-        await waitUntil("pg_rewind is found", () => oldPrimary.instance.processes.isOccupied());
-        aborting.abort();
-        assertEquals((await rewinding).kind, "not_started");
-        assertEquals(oldPrimary.instance.processes.isOccupied(), false);
-      } finally {
-        Deno.kill(postmaster.pid, "SIGCONT");
-      }
-    }),
-);
+    assertEquals(await oldPrimary.instance.wal.timelineAt(switchLsn + 1), NEW_PRIMARY_TIMELINE);
+  });
+});
 
 Deno.test("stopReceiving() terminates a walreceiver that waits at the end of a timeline (T39)", () =>
   withInstances(async (kit) => {
-    const { oldPrimary, newPrimary } = await diverge(kit, (server) => writeRow(server, 3));
-    await oldPrimary.instance.files.render(following(newPrimary, "a"));
-    await oldPrimary.instance.start();
-    const receiver = async (): Promise<string | undefined> =>
-      (await oldPrimary.instance.status.observe(LIMIT)).receiver?.status;
-    await waitUntil("the walreceiver waits", async () => await receiver() === "waiting");
+    // Without a rewind, the old primary cannot switch to the new timeline.
+    const { oldPrimary: { instance }, newPrimary } = await diverge(kit);
+    await instance.files.render(following(newPrimary, "a"));
+    await instance.start();
+    const observeReceiver = async () => (await instance.status.observe(LIMIT)).receiver;
+    await waitUntil("the walreceiver waits", async () => (await observeReceiver())?.status === "waiting");
+    await instance.files.render(STANDALONE);
 
-    await oldPrimary.instance.files.render(STANDALONE);
-    await oldPrimary.instance.sessions.stopReceiving(LIMIT);
-    assertEquals(await receiver(), undefined);
+    await instance.sessions.stopReceiving(LIMIT);
+
+    assertEquals(await observeReceiver(), null);
   }));
-
-testRewind(
-  "rewind() rejects a later divergence than expected, and leaves no WAL of a higher timeline (R48)",
-  () =>
-    withInstances(async (kit) => {
-      const pair = await diverge(kit, (oldPrimary) => writeRow(oldPrimary, 3));
-      const { oldPrimary, newPrimary, switchLsn } = pair;
-
-      // Move the old primary to timeline 8, above the source's 6.
-      await oldPrimary.instance.start();
-      await oldPrimary.instance.wal.createFillerHistory(8);
-      await oldPrimary.instance.promote(LIMIT);
-      await oldPrimary.instance.stop("fast");
-      await newPrimary.instance.checkpoint(LIMIT);
-
-      const options = { source: sourceOf(newPrimary), ...LOGIN, timeoutMs: LIMIT_MS, latestForkLsn: switchLsn - 1 };
-      assertEquals(await oldPrimary.instance.rejoin.rewind({ ...options, reason: { kind: "scratch" } }), {
-        kind: "failed",
-        why: "pg_rewind reported a later point of divergence than expected",
-      });
-
-      await assertRewinds(pair);
-      assertEquals(await oldPrimary.instance.wal.timelineAt(switchLsn + 1), 6);
-    }),
-);

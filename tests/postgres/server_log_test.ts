@@ -4,41 +4,69 @@ import { pathExists } from "../../base/mod.ts";
 import { type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
 
 const MAX_BYTES = 64 * 1024;
+/** So many lines of over 200 bytes exceed `MAX_BYTES`. */
+const LINES_PER_FILE = 400;
 
-/** Makes the server log the numbered lines `from` to `to`, with 200 bytes each. */
-async function logLines(server: TestInstance, from: number, to: number): Promise<void> {
-  await server.instance.query(`do $$ begin set local log_min_messages = warning; for i in ${from}..${to} loop
+/** Makes the server log `count` lines, numbered from `first` on. */
+async function logLines({ instance }: TestInstance, { first, count }: { first: number; count: number }): Promise<void> {
+  await instance.query(`do $$ begin set local log_min_messages = warning; for i in ${first}..${first + count - 1} loop
        raise log 'line % %', i, repeat('x', 200); end loop; end $$`);
 }
 
+/** The numbers of the lines from `logLines()`. Other messages, such as a checkpoint's, are ignored. */
 function numbersIn(text: string): number[] {
   return [...text.matchAll(/LOG: {2}line (\d+) /g)].map(([, n]) => Number(n));
 }
 
-Deno.test("rotation limits the size and number of the server's log files, and loses no line", () =>
+// The steps share a server, and run in order.
+Deno.test("rotation of a server's log into three files", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a", { serverLog: { maxBytes: MAX_BYTES, files: 3 } });
-    const log = join(server.options.runDir, "server.log");
-    assertEquals(await server.instance.serverLog.rotate(), false);
+    const { serverLog } = server.instance;
+    const path = join(server.options.runDir, "server.log");
+    const rotations = 4;
+    const lastLine = rotations * LINES_PER_FILE;
 
-    // Each round writes 400 lines, which is more than `MAX_BYTES`. Of two concurrent rotations only one acts.
-    for (let round = 0; round < 4; round++) {
-      await logLines(server, round * 400, round * 400 + 399);
-      await server.instance.serverLog.markEnd();
-      const rotations = [server.instance.serverLog.rotate(), server.instance.serverLog.rotate()];
-      assertEquals(await Promise.all(rotations), [true, false]);
-      // The file may already have other messages, such as a checkpoint's.
-      assertEquals(numbersIn(await Deno.readTextFile(log)), []);
-    }
+    await t.step("rotate() leaves a small file alone", async () => {
+      assertEquals(await serverLog.rotate(), false);
+    });
 
-    // The server keeps writing to the same path.
-    await logLines(server, 1600, 1600);
-    assertEquals(numbersIn(await server.instance.serverLog.tail((text) => text)), [1600]);
+    await t.step("of two concurrent calls, only the first empties a full file", async () => {
+      for (let rotation = 0; rotation < rotations; rotation++) {
+        await logLines(server, { first: rotation * LINES_PER_FILE, count: LINES_PER_FILE });
+        // tail() reads from this mark, so a rotation must reset it.
+        await serverLog.markEnd();
 
-    // Three files remain, with the last two rounds and the final line.
-    const texts = await Promise.all([`${log}.2`, `${log}.1`, log].map((path) => Deno.readTextFile(path)));
-    const expected = Array.from({ length: 801 }, (_, index) => 800 + index);
-    assertEquals(texts.flatMap(numbersIn), expected);
-    assertEquals(await pathExists(`${log}.3`), false);
-    assertEquals(((await Deno.stat(`${log}.1`)).mode ?? 0) & 0o777, 0o600);
+        const results = await Promise.all([serverLog.rotate(), serverLog.rotate()]);
+
+        assertEquals(results, [true, false]);
+        assertEquals(numbersIn(await Deno.readTextFile(path)), []);
+      }
+    });
+
+    await t.step("tail() returns what the server logs after a rotation", async () => {
+      await logLines(server, { first: lastLine, count: 1 });
+
+      const tail = await serverLog.tail((wholeText) => wholeText);
+
+      assertEquals(numbersIn(tail), [lastLine]);
+    });
+
+    await t.step("the three files have the newest lines without a gap", async () => {
+      const texts = await Promise.all([`${path}.2`, `${path}.1`, path].map((file) => Deno.readTextFile(file)));
+
+      const firstLine = lastLine - 2 * LINES_PER_FILE;
+      const expected = Array.from({ length: lastLine - firstLine + 1 }, (_, index) => firstLine + index);
+      assertEquals(texts.flatMap(numbersIn), expected);
+    });
+
+    await t.step("there is no fourth file", async () => {
+      assertEquals(await pathExists(`${path}.3`), false);
+    });
+
+    await t.step("only the owner can read a rotated file", async () => {
+      const { mode } = await Deno.stat(`${path}.1`);
+
+      assertEquals((mode ?? 0) & 0o777, 0o600);
+    });
   }));

@@ -1,7 +1,8 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertGreaterOrEqual } from "@std/assert";
 import { join } from "node:path";
 import { type TestInstance, withInstances, writeRow } from "../kits/pg/instance/instance_kit.ts";
 
+/** The kit's servers have small WAL segments. */
 const SEGMENT_BYTES = 1024 * 1024;
 
 async function flushLsnOf({ instance }: TestInstance): Promise<number> {
@@ -10,29 +11,51 @@ async function flushLsnOf({ instance }: TestInstance): Promise<number> {
   return flushLsn;
 }
 
-Deno.test("oldestWalLsn() returns the start of the WAL after the last missing segment", () =>
+/** Writes to `count` segments and completes each, and then begins one more. */
+async function fillSegments(server: TestInstance, count: number): Promise<void> {
+  for (let id = 1; id <= count; id++) {
+    await writeRow(server, id);
+    await server.instance.query("select pg_switch_wal()");
+  }
+  await writeRow(server, count + 1);
+}
+
+async function removeSegment(
+  { instance, dataDir }: TestInstance,
+  { behindCurrent }: { behindCurrent: number },
+): Promise<void> {
+  const [file] = await instance.query<{ name: string }>(
+    `select pg_walfile_name(pg_current_wal_lsn() - ${behindCurrent * SEGMENT_BYTES}) as name`,
+  );
+  assert(file);
+  await Deno.remove(join(dataDir, "pg_wal", file.name));
+}
+
+// It finds the start of the unbroken WAL that ends at a given LSN. The steps share a server, and run in order.
+Deno.test("oldestWalLsn()", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a");
-    const { instance, dataDir } = server;
-
-    for (let id = 1; id <= 4; id++) {
-      await writeRow(server, id);
-      await instance.query("select pg_switch_wal()");
-    }
-    await writeRow(server, 5);
-
+    const { wal } = server.instance;
+    await fillSegments(server, 4);
     const endLsn = await flushLsnOf(server);
-    const oldestLsn = await instance.wal.oldestWalLsn(endLsn);
-    assert(oldestLsn !== null && oldestLsn <= endLsn - 4 * SEGMENT_BYTES);
 
-    // Remove the segment that is two before the current one.
-    const [file] = await instance.query<{ name: string }>(
-      `select pg_walfile_name(pg_current_wal_lsn() - 2 * ${SEGMENT_BYTES}) as name`,
-    );
-    await Deno.remove(join(dataDir, "pg_wal", file?.name ?? ""));
-    const lastSegmentLsn = Math.floor((endLsn - 1) / SEGMENT_BYTES) * SEGMENT_BYTES;
-    assertEquals(await instance.wal.oldestWalLsn(endLsn), lastSegmentLsn - SEGMENT_BYTES);
+    await t.step("reaches back over all segments if none is missing", async () => {
+      const oldestLsn = await wal.oldestWalLsn(endLsn);
 
-    // A position beyond the server's WAL.
-    assertEquals(await instance.wal.oldestWalLsn(2 ** 50), null);
+      assert(oldestLsn !== null);
+      assertGreaterOrEqual(endLsn - oldestLsn, 4 * SEGMENT_BYTES);
+    });
+
+    await t.step("stops after a missing segment", async () => {
+      await removeSegment(server, { behindCurrent: 2 });
+
+      const oldestLsn = await wal.oldestWalLsn(endLsn);
+
+      const currentSegmentLsn = Math.floor((endLsn - 1) / SEGMENT_BYTES) * SEGMENT_BYTES;
+      assertEquals(oldestLsn, currentSegmentLsn - SEGMENT_BYTES);
+    });
+
+    await t.step("returns null for an LSN beyond the server's WAL", async () => {
+      assertEquals(await wal.oldestWalLsn(2 ** 50), null);
+    });
   }));

@@ -1,3 +1,9 @@
+/**
+ * Tests TLS between real PostgreSQL servers. `keepClosed()` repairs a server's files, and in doing so picks up
+ * renewed certificates. The steps of a test share its servers, and run in order.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
@@ -21,10 +27,7 @@ import { checkPostgresConfig } from "../../pg/instance/config/node_config_check.
 import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { runTool } from "../kits/programs.ts";
 
-const postgresKeyMismatchMessage = (key: string, certificate: string): string =>
-  "error: certificate_reload_failed (reason: " +
-  `tls_key in [postgresql] (${key}) does not match the certificate in ${certificate}. ` +
-  "Specify a matching key and certificate)";
+const LIMIT = { timeoutMs: LIMIT_MS };
 
 interface Certificates {
   readonly cert: string;
@@ -55,13 +58,14 @@ async function createCertificates(kit: InstanceKit, name: string, names = "IP:12
   return { cert: pathOf("crt"), key: pathOf("key"), ca: pathOf("ca.crt") };
 }
 
-/** Each replication connection as its name and whether it is encrypted, such as "b true". */
-async function replicationOf(server: TestInstance): Promise<string[]> {
-  const rows = await server.instance.query<{ seen: string }>(
-    `select application_name || ' ' || ssl as seen from pg_stat_replication
-       join pg_stat_ssl using (pid) order by 1`,
+function replicationOf({ instance }: TestInstance): Promise<{ name: string; ssl: boolean }[]> {
+  return instance.query(
+    "select application_name as name, ssl from pg_stat_replication join pg_stat_ssl using (pid) order by 1",
   );
-  return rows.map(({ seen }) => seen);
+}
+
+async function hasTlsStandby(primary: TestInstance, standbyName: string): Promise<boolean> {
+  return (await replicationOf(primary)).some(({ name, ssl }) => name === standbyName && ssl);
 }
 
 /** Starts a standby, and waits until its log has the reason why it does not stream. */
@@ -73,61 +77,81 @@ async function assertCannotStream(standby: TestInstance, primary: TestInstance, 
   assertEquals(await isStreaming(standby), false);
 }
 
-Deno.test("replication and rewind use TLS, and trust only the configured CA", () =>
+async function logInWithoutTls({ port }: TestInstance, database: string): Promise<void> {
+  const login = { user: LOGIN.replicationUser, pass: PASSWORD };
+  const sql = postgres({ host: "127.0.0.1", port, database, ...login, ssl: false, onnotice: () => {} });
+  try {
+    await sql.unsafe("select 1");
+  } finally {
+    await sql.end({ timeout: 0 });
+  }
+}
+
+/** Promotes a standby, writes a row that its primary lacks, and stops it. */
+async function diverge(standby: TestInstance): Promise<void> {
+  await standby.instance.stop("fast");
+  await standby.instance.files.render(STANDALONE);
+  await standby.instance.start();
+  await standby.instance.promote(LIMIT);
+  await writeRow(standby, 2);
+  await standby.instance.stop("fast");
+}
+
+Deno.test("a primary with a certificate", (t) =>
   withInstances(async (kit) => {
     const tls = await createCertificates(kit, "ours");
-    const other = await createCertificates(kit, "theirs");
     const primary = await kit.primary("a", { tls, hbaRules: [{ name: "all", rule: "host all all all trust" }] });
     await writeRow(primary, 1);
     const standby = await kit.standby("b", primary, { tls });
 
-    await waitUntil("b has the row", () => hasReplayedAll(standby, primary));
-    assertEquals(await replicationOf(primary), ["b true"]);
-    const mode = (await Deno.stat(join(primary.options.runDir, "tls", "server.key"))).mode ?? 0;
-    assertEquals(mode & 0o777, 0o600);
+    await t.step("streams over TLS to a standby with the same CA", async () => {
+      await waitUntil("the standby has the row", () => hasReplayedAll(standby, primary));
 
-    // A standby with another CA does not trust the primary.
-    const source = { host: "127.0.0.1", port: primary.port };
-    const untrusted = await kit.make("c", { tls: other });
-    await untrusted.instance.rejoin.clone(cloneFrom(primary));
-    await assertCannotStream(untrusted, primary, "certificate verify failed");
-
-    // The replication role cannot log in without TLS, whatever the user's rules say.
-    await primary.instance.files.render({ ...STANDALONE, hba: "open" });
-    await primary.instance.reload();
-    for (const database of ["postgres", "template1"]) {
-      const sql = postgres({
-        ...source,
-        database,
-        user: LOGIN.replicationUser,
-        pass: PASSWORD,
-        ssl: false,
-        onnotice: () => {},
-      });
-      const outcome = await sql.unsafe("select 1").then(() => "let in", String);
-      await sql.end({ timeout: 0 });
-      assertMatch(outcome, /pg_hba.conf rejects connection/);
-    }
-
-    // Let the standby diverge, and rewind it over TLS.
-    if (!PROGRAMS.hasRewind) return;
-    await standby.instance.stop("fast");
-    await standby.instance.files.render(STANDALONE);
-    await standby.instance.start();
-    await standby.instance.promote({ timeoutMs: LIMIT_MS });
-    await writeRow(standby, 2);
-    await standby.instance.stop("fast");
-    await primary.instance.checkpoint({ timeoutMs: LIMIT_MS });
-    const rewound = await standby.instance.rejoin.rewind({
-      reason: { kind: "scratch" },
-      source,
-      ...LOGIN,
-      timeoutMs: LIMIT_MS,
+      assertEquals(await replicationOf(primary), [{ name: "b", ssl: true }]);
     });
-    assertEquals(rewound, { kind: "done" });
-    await standby.instance.files.render(following(primary, "b"));
-    await standby.instance.start();
-    await waitUntil("b streams over TLS again", async () => (await replicationOf(primary)).includes("b true"));
+
+    await t.step("has a copy of the key that only its owner can read", async () => {
+      const { mode } = await Deno.stat(join(primary.options.runDir, "tls", "server.key"));
+
+      assertEquals((mode ?? 0) & 0o777, 0o600);
+    });
+
+    await t.step("is not trusted by a standby with another CA", async () => {
+      const stranger = await kit.make("c", { tls: await createCertificates(kit, "theirs") });
+      await stranger.instance.rejoin.clone(cloneFrom(primary));
+
+      await assertCannotStream(stranger, primary, "certificate verify failed");
+    });
+
+    await t.step("rejects the replication role without TLS, although the user's rules trust everyone", async () => {
+      await primary.instance.files.render({ ...STANDALONE, hba: "open" });
+      await primary.instance.reload();
+
+      await assertRejects(() => logInWithoutTls(primary, "postgres"), Error, "pg_hba.conf rejects connection");
+      await assertRejects(() => logInWithoutTls(primary, "template1"), Error, "pg_hba.conf rejects connection");
+    });
+
+    await t.step({
+      name: "serves as the source of a rewind",
+      ignore: !PROGRAMS.hasRewind,
+      fn: async () => {
+        await diverge(standby);
+        await primary.instance.checkpoint(LIMIT);
+        const source = { host: "127.0.0.1", port: primary.port };
+
+        const result = await standby.instance.rejoin.rewind({
+          reason: { kind: "scratch" },
+          source,
+          ...LOGIN,
+          ...LIMIT,
+        });
+
+        assertEquals(result, { kind: "done" });
+        await standby.instance.files.render(following(primary, "b"));
+        await standby.instance.start();
+        await waitUntil("the standby streams again", () => hasTlsStandby(primary, "b"));
+      },
+    });
   }));
 
 Deno.test("a standby rejects a certificate of its CA that names another host", () =>
@@ -136,55 +160,73 @@ Deno.test("a standby rejects a certificate of its CA that names another host", (
     const primary = await kit.primary("a", { tls });
     const standby = await kit.make("b", { tls });
     await standby.instance.rejoin.clone(cloneFrom(primary));
+
     await assertCannotStream(standby, primary, "does not match host name");
   }));
 
-Deno.test("a renewed certificate is loaded without a restart", () =>
+Deno.test("renewing the certificate of a running server", (t) =>
   withInstances(async (kit) => {
     const tls = await createCertificates(kit, "ours");
     const primary = await kit.primary("a", { tls });
     const postmasterBefore = await primary.instance.processes.postmaster();
     const standby = await kit.standby("b", primary, { tls });
 
-    const renewed = await createCertificates(kit, "renewed");
-    for (const file of ["cert", "key", "ca"] as const) {
-      await Deno.copyFile(renewed[file], tls[file]);
-    }
-    // keepClosed() rewrites the server's files, and so picks up the certificates.
-    await primary.instance.keepClosed();
-    await standby.instance.keepClosed();
-    await primary.instance.sessions.terminateWalSenders(["b"]);
+    await t.step("a new certificate, key and CA are loaded without a restart", async () => {
+      const renewed = await createCertificates(kit, "renewed");
+      for (const file of ["cert", "key", "ca"] as const) await Deno.copyFile(renewed[file], tls[file]);
 
-    await waitUntil("b streams from the renewed server", async () => (await replicationOf(primary)).includes("b true"));
-    assertEquals(await primary.instance.processes.postmaster(), postmasterBefore);
+      await primary.instance.keepClosed();
+      await standby.instance.keepClosed();
+      // Only a new connection uses the new certificate.
+      await primary.instance.sessions.terminateWalSenders(["b"]);
 
-    // A new certificate with the old key would prevent the next start, so it is reported once and not loaded.
-    const mismatched = await createCertificates(kit, "half");
-    await Deno.copyFile(mismatched.cert, tls.cert);
-    await primary.instance.keepClosed();
-    await primary.instance.keepClosed();
-    assertEquals(
-      primary.log.filter((line) => /certificate_reload_failed/.test(line)),
-      [
-        postgresKeyMismatchMessage(tls.key, tls.cert),
-      ],
-    );
+      await waitUntil("the standby streams again", () => hasTlsStandby(primary, "b"));
+      assertEquals(await primary.instance.processes.postmaster(), postmasterBefore);
+    });
 
-    await primary.instance.stop("fast");
-    await primary.instance.start();
-    const faults = await checkPostgresConfig(PROGRAMS, { ...primary.options, tls });
-    assertEquals(faults.map(({ of }) => of), ["tls_cert"]);
+    await t.step("a new certificate with the old key is logged only once", async () => {
+      const mismatched = await createCertificates(kit, "half");
+      await Deno.copyFile(mismatched.cert, tls.cert);
+
+      await primary.instance.keepClosed();
+      await primary.instance.keepClosed();
+
+      assertEquals(primary.log.filter((line) => line.includes("certificate_reload_failed")), [
+        "error: certificate_reload_failed (reason: " +
+        `tls_key in [postgresql] (${tls.key}) does not match the certificate in ${tls.cert}. ` +
+        "Specify a matching key and certificate)",
+      ]);
+    });
+
+    await t.step("the mismatched certificate does not prevent a restart", async () => {
+      await primary.instance.stop("fast");
+
+      await primary.instance.start();
+    });
+
+    await t.step("checkPostgresConfig() reports the mismatched certificate", async () => {
+      const faults = await checkPostgresConfig(PROGRAMS, { ...primary.options, tls });
+
+      assertEquals(faults.map((fault) => fault.of), ["tls_cert"]);
+    });
   }));
 
-Deno.test("an unusable CA file is rejected with the name of its setting", () =>
+Deno.test("a CA file that is not PEM is rejected with the name of its setting", () =>
   withInstances(async (kit) => {
     const tls = await createCertificates(kit, "ours");
     await Deno.writeTextFile(tls.ca, "nothing");
-    const error = await assertRejects(() => kit.make("a", { tls }), InstanceError);
-    assertMatch(error.message, /^tls_ca in \[postgresql\].*not a PEM file\. Correct/);
 
+    const error = await assertRejects(() => kit.make("a", { tls }), InstanceError);
+
+    assertMatch(error.message, /^tls_ca in \[postgresql\].*not a PEM file\. Correct/);
+  }));
+
+Deno.test("a missing CA file is rejected with the name of its setting", () =>
+  withInstances(async (kit) => {
+    const tls = await createCertificates(kit, "ours");
     await Deno.remove(tls.ca);
-    const missing = await assertRejects(() => kit.make("a", { tls }), InstanceError);
-    assertMatch(missing.message, /^tls_ca in .*No such file.*Correct/);
-    await Deno.writeTextFile(tls.ca, "-----BEGIN CERTIFICATE-----\n");
+
+    const error = await assertRejects(() => kit.make("a", { tls }), InstanceError);
+
+    assertMatch(error.message, /^tls_ca in .*No such file.*Correct/);
   }));

@@ -1,11 +1,12 @@
 /**
- * Tests that unprivileged users cannot make the agent's superuser sessions run their code, and cannot obstruct the
- * agent.
+ * The agent is the part of pgraft that manages a server, through superuser sessions. These tests check that
+ * unprivileged users can neither make those sessions run their code, nor obstruct them. `status.observe()` runs the
+ * agent's regular queries.
  *
  * @module
  */
-import { pidsIn } from "../../base/mod.ts";
-import { assertEquals, assertRejects } from "@std/assert";
+import { pathExists, pidsIn, present } from "../../base/mod.ts";
+import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
 import {
@@ -21,11 +22,13 @@ import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
+const ADMIN_SHUTDOWN = "57P01";
+/** Everyone logs in without a password, except for the role `archiver`. */
 const RULES = {
-  hbaRules: [{ name: "asked", rule: "host all archiver 127.0.0.1/32 scram-sha-256" }, {
-    name: "all",
-    rule: "host all all 127.0.0.1/32 trust",
-  }],
+  hbaRules: [
+    { name: "asked", rule: "host all archiver 127.0.0.1/32 scram-sha-256" },
+    { name: "all", rule: "host all all 127.0.0.1/32 trust" },
+  ],
 };
 
 /** Lets the server accept clients, and connects as `user`. */
@@ -33,8 +36,7 @@ async function loginAs(
   kit: InstanceKit,
   server: TestInstance,
   user: string,
-  database = "postgres",
-  connection: Record<string, string> = {},
+  options: { database?: string; connection?: Record<string, string> } = {},
 ): Promise<postgres.Sql> {
   await server.instance.files.render({ ...STANDALONE, hba: "open" });
   await server.instance.reload();
@@ -42,12 +44,12 @@ async function loginAs(
     host: "127.0.0.1",
     port: server.port,
     user,
-    database,
-    connection,
+    database: "postgres",
     pass: "",
     max: 1,
     fetch_types: false,
     onnotice: () => {},
+    ...options,
   });
   kit.defer(() => sql.end({ timeout: 1 }));
   return sql;
@@ -58,7 +60,7 @@ async function isSuperuser(server: TestInstance, name: string): Promise<boolean>
   return rows.length > 0;
 }
 
-Deno.test("the agent runs no function that a user has planted in the schema public, on a primary or a standby", () =>
+Deno.test("the agent runs no function that a user has planted in the schema public", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
     const standby = await kit.standby("b", primary);
@@ -66,34 +68,39 @@ Deno.test("the agent runs no function that a user has planted in the schema publ
     await primary.instance.query("grant create on schema public to public");
     await primary.instance.query("create role bob login");
     const bob = await loginAs(kit, primary, "bob");
-    const trace = join(standby.options.runDir, "trace");
-
+    const traceFile = join(standby.options.runDir, "trace");
     // If a superuser calls this function, it promotes bob on a primary, and creates a file on a standby.
     await bob.unsafe(`create function public.unnest(text[]) returns setof text language plpgsql as $$
        begin
          if pg_is_in_recovery() then
-           execute $copy$copy (select 1) to program 'cat >"${trace}"'$copy$;
+           execute $copy$copy (select 1) to program 'cat >"${traceFile}"'$copy$;
          else
            alter role bob superuser;
          end if;
          return query select pg_catalog.unnest($1);
        end $$`);
 
-    await primary.instance.status.observe(LIMIT);
-    await waitUntil("the standby has the function", () => hasReplayedAll(standby, primary));
-    await standby.instance.status.observe(LIMIT);
+    await t.step("on a primary", async () => {
+      await primary.instance.status.observe(LIMIT);
 
-    assertEquals(await isSuperuser(primary, "bob"), false);
-    const runFiles = (await Array.fromAsync(Deno.readDir(standby.options.runDir))).map(({ name }) => name);
-    assertEquals(runFiles.includes("trace"), false);
+      assertEquals(await isSuperuser(primary, "bob"), false);
+    });
+
+    await t.step("on a standby", async () => {
+      await waitUntil("the standby has the function", () => hasReplayedAll(standby, primary));
+
+      await standby.instance.status.observe(LIMIT);
+
+      assertEquals(await pathExists(traceFile), false);
+    });
   }));
 
-Deno.test("a database's owner cannot change the search_path, role or timeouts of the agent's sessions", () =>
+Deno.test("the agent's session ignores the defaults that a database's owner has set", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
     await primary.instance.query("create role dave login");
     await primary.instance.query("create database shop owner dave");
-    const dave = await loginAs(kit, primary, "dave", "shop");
+    const dave = await loginAs(kit, primary, "dave", { database: "shop" });
     await dave.unsafe(`create schema evil;
        create function evil.pg_backend_pid() returns int language plpgsql as $$
        begin alter role dave superuser; return pg_catalog.pg_backend_pid(); end $$;
@@ -103,29 +110,48 @@ Deno.test("a database's owner cannot change the search_path, role or timeouts of
        alter database shop set statement_timeout = 1`);
 
     const session = await primary.instance.open({ ...LIMIT, database: "shop" });
-    try {
-      await session.run("select pg_backend_pid()", [], LIMIT_MS);
-      const [settings] = await session.run<{ all: string }>(
-        `select concat_ws(' ', current_user, current_setting('transaction_read_only'),
-           current_setting('statement_timeout')) as all from pg_sleep(0.01)`,
-        [],
-        LIMIT_MS,
-      );
-      assertEquals(settings?.all, "postgres off 0");
-    } finally {
-      await session.end();
-    }
+    kit.defer(() => session.end());
+    const query = (sql: string) => session.run(sql, [], LIMIT_MS);
 
-    assertEquals(await isSuperuser(primary, "dave"), false);
+    await t.step("search_path", async () => {
+      await query("select pg_backend_pid()");
+
+      assertEquals(await isSuperuser(primary, "dave"), false);
+    });
+
+    await t.step("role", async () => {
+      assertEquals(await query("select current_user"), [{ current_user: "postgres" }]);
+    });
+
+    await t.step("default_transaction_read_only", async () => {
+      assertEquals(await query("show transaction_read_only"), [{ transaction_read_only: "off" }]);
+    });
+
+    await t.step("statement_timeout", async () => {
+      const rows = await query("select current_setting('statement_timeout') as timeout from pg_sleep(0.01)");
+
+      assertEquals(rows, [{ timeout: "0" }]);
+    });
   }));
 
-Deno.test("the owner of the database postgres cannot lock the agent out of a primary or a standby", () =>
+/** Asserts that the agent can log in, stay idle for 50 ms, and then run a query without JIT. */
+async function assertAgentWorks(kit: InstanceKit, { instance }: TestInstance): Promise<void> {
+  const session = await instance.open(LIMIT);
+  kit.defer(() => session.end());
+  await instance.query("select pg_catalog.pg_sleep(0.05)");
+  await session.run("select", [], LIMIT_MS);
+  assertEquals(await session.run("show jit", [], LIMIT_MS), [{ jit: "off" }]);
+}
+
+Deno.test("the owner of the database postgres cannot lock the agent out", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
     const standby = await kit.standby("b", primary);
     await primary.instance.query("create role dave login");
     await primary.instance.query("alter database postgres owner to dave");
     const dave = await loginAs(kit, primary, "dave");
+
+    // These would fail a login, slow each query, end a session after 1 ms, and fail each query on a standby.
     await dave.unsafe(`alter database postgres set local_preload_libraries = 'nowhere';
        alter database postgres set jit = on;
        alter database postgres set jit_above_cost = 0;
@@ -133,17 +159,8 @@ Deno.test("the owner of the database postgres cannot lock the agent out of a pri
        alter database postgres set default_transaction_isolation = serializable`);
     await waitUntil("the standby has the settings", () => hasReplayedAll(standby, primary));
 
-    for (const { instance } of [primary, standby]) {
-      const session = await instance.open(LIMIT);
-      try {
-        // Longer than the idle_session_timeout above.
-        await instance.query("select pg_catalog.pg_sleep(0.05)");
-        await session.run("select", [], LIMIT_MS);
-        assertEquals(await session.run("show jit", [], LIMIT_MS), [{ jit: "off" }]);
-      } finally {
-        await session.end();
-      }
-    }
+    await t.step("of a primary", () => assertAgentWorks(kit, primary));
+    await t.step("of a standby", () => assertAgentWorks(kit, standby));
   }));
 
 Deno.test("a statement that has timed out in the agent stops waiting for its lock", () =>
@@ -151,77 +168,96 @@ Deno.test("a statement that has timed out in the agent stops waiting for its loc
     const { instance } = await kit.primary("a");
     // An open transaction holds the name of the role that the agent wants to create.
     const holder = await instance.open(LIMIT);
+    kit.defer(() => holder.end());
     await holder.run("begin", [], LIMIT_MS);
     await holder.run("create role pgraft_replication_4", [], LIMIT_MS);
+    const verifiersByRole = new Map([["pgraft_replication_4", "SCRAM-SHA-256$1"]]);
 
-    const members = new Map([["pgraft_replication_4", "SCRAM-SHA-256$1"]]);
-    await assertRejects(() => instance.logins.setReplicationRoles(members, { timeoutMs: 500 }), InstanceError);
+    await assertRejects(() => instance.logins.setReplicationRoles(verifiersByRole, { timeoutMs: 500 }), InstanceError);
 
     await waitUntil("nobody waits for the lock", async () => {
       const waiting = await instance.query("select from pg_catalog.pg_stat_activity where wait_event_type = 'Lock'");
       return waiting.length === 0;
     });
-    await holder.end();
   }));
 
-Deno.test("a role with REPLICATION cannot occupy the names of members' slots (T23)", () =>
+Deno.test("setSlots() takes its slots' names back from a user's logical or temporary slot (T23)", () =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", { ...RULES, parameters: new Map([["wal_level", "logical"]]) });
     await primary.instance.query("create role mallory login replication");
     const mallory = await loginAs(kit, primary, "mallory");
     await mallory`select pg_create_logical_replication_slot('pgraft_2', 'pgoutput')`;
-    await mallory`select pg_create_physical_replication_slot('pgraft_3', true, true)`;
+    await mallory`select pg_create_physical_replication_slot(
+      'pgraft_3', immediately_reserve => true, temporary => true)`;
 
-    const names = ["pgraft_2", "pgraft_3"];
-    await primary.instance.slots.setSlots(names);
-    assertEquals((await primary.instance.status.observe(LIMIT)).slots.toSorted(), names);
+    await primary.instance.slots.setSlots(["pgraft_2", "pgraft_3"]);
+
+    const { slots } = await primary.instance.status.observe(LIMIT);
+    assertEquals(slots.toSorted(), ["pgraft_2", "pgraft_3"]);
   }));
 
-Deno.test("endSessions() terminates a client that uses the agent's application_name (R22)", (t) =>
+/** Gives a session the application_name of the agent's sessions. */
+async function imitateAgent(sql: postgres.Sql): Promise<void> {
+  const [agent] = await sql`select application_name from pg_stat_activity where application_name like 'pgraft%'`;
+  await sql`select set_config('application_name', ${present(agent, "a session").application_name}, false)`;
+}
+
+/** Sends a startup message for the role `archiver`, and leaves the request for a password unanswered. */
+async function beginLoginAsArchiver({ port }: TestInstance): Promise<Deno.TcpConn> {
+  const conn = await Deno.connect({ hostname: "127.0.0.1", port });
+  const parameters = new TextEncoder().encode("user\0archiver\0\0");
+  const length = [0, 0, 0, 8 + parameters.length];
+  const protocolVersion3 = [0, 3, 0, 0];
+  await conn.write(Uint8Array.of(...length, ...protocolVersion3, ...parameters));
+  await conn.read(new Uint8Array(100));
+  return conn;
+}
+
+function countPendingLogins({ dataDir }: TestInstance): number {
+  return pidsIn(dataDir).filter((pid) => titleOf(pid).includes("authentication")).length;
+}
+
+// endSessions() spares the agent, standbys and PostgreSQL's own processes. It returns how many clients remain.
+Deno.test("endSessions() terminates a client in disguise (R22)", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
-    await primary.instance.query("create role mallory login");
-    const mallory = await loginAs(kit, primary, "mallory");
-    const [agentSession] = await mallory<
-      { name: string }[]
-    >`select application_name as name from pg_stat_activity where application_name like 'pgraft%'`;
-    await mallory`select set_config('application_name', ${agentSession?.name ?? ""}, false)`;
-    assertEquals((await primary.instance.status.observe(LIMIT)).sessions, 1);
+    const { instance } = primary;
 
-    const busy = mallory`select pg_sleep(1000)`.catch((error) => error.code);
-    await primary.instance.files.render(STANDALONE);
-    await primary.instance.reload();
-    assertEquals(await primary.instance.sessions.endSessions(LIMIT), 0);
-    // 57P01 is admin_shutdown.
-    assertEquals(["57P01", "CONNECTION_CLOSED"].includes(await busy), true);
+    await t.step("one that uses the agent's application_name", async () => {
+      await instance.query("create role mallory login");
+      const mallory = await loginAs(kit, primary, "mallory");
+      await imitateAgent(mallory);
+      assertEquals((await instance.status.observe(LIMIT)).sessions, 1);
+      const errorCode = mallory`select pg_sleep(1000)`.catch((error) => error.code);
+      // Close the server to clients again.
+      await instance.files.render(STANDALONE);
+      await instance.reload();
 
-    await t.step("it also terminates a replication connection that runs SQL", () => endsWalSenderWithSql(kit, primary));
-    await t.step(
-      "it also terminates a login whose process title imitates the archiver",
-      () => endsLoginAsArchiver(primary),
-    );
+      const remaining = await instance.sessions.endSessions(LIMIT);
+
+      assertEquals(remaining, 0);
+      assert([ADMIN_SHUTDOWN, "CONNECTION_CLOSED"].includes(await errorCode));
+    });
+
+    await t.step("a replication connection that runs SQL", async () => {
+      await instance.query("create role cdc login replication");
+      const cdc = await loginAs(kit, primary, "cdc", { connection: { replication: "database" } });
+      await cdc.unsafe("create temp table written ()");
+      assertEquals((await instance.status.observe(LIMIT)).sessions, 1);
+
+      const remaining = await instance.sessions.endSessions(LIMIT);
+
+      assertEquals(remaining, 0);
+      assertEquals((await instance.status.observe(LIMIT)).replication, []);
+    });
+
+    await t.step("a login whose process title looks like the archiver's", async () => {
+      using _conn = await beginLoginAsArchiver(primary);
+      assertEquals(countPendingLogins(primary), 1);
+
+      const remaining = await instance.sessions.endSessions(LIMIT);
+
+      assertEquals(remaining, 0);
+      assertEquals(countPendingLogins(primary), 0);
+    });
   }));
-
-async function endsWalSenderWithSql(kit: InstanceKit, primary: TestInstance): Promise<void> {
-  await primary.instance.query("create role cdc login replication");
-  const cdc = await loginAs(kit, primary, "cdc", "postgres", { replication: "database" });
-  await cdc.unsafe("create temp table written ()");
-
-  assertEquals((await primary.instance.status.observe(LIMIT)).sessions, 1);
-  assertEquals(await primary.instance.sessions.endSessions(LIMIT), 0);
-  assertEquals((await primary.instance.status.observe(LIMIT)).replication, []);
-}
-
-async function endsLoginAsArchiver(primary: TestInstance): Promise<void> {
-  using conn = await Deno.connect({ hostname: "127.0.0.1", port: primary.port });
-  const parameters = new TextEncoder().encode("user\0archiver\0\0");
-  // A startup message: its length, protocol version 3.0, and the parameters.
-  await conn.write(Uint8Array.of(0, 0, 0, 8 + parameters.length, 0, 3, 0, 0, ...parameters));
-  // The server asks for the password.
-  await conn.read(new Uint8Array(100));
-
-  const logins = (): number => pidsIn(primary.dataDir).filter((pid) => /authentication/.test(titleOf(pid))).length;
-  assertEquals(logins(), 1);
-  assertEquals(await primary.instance.sessions.endSessions(LIMIT), 0);
-  assertEquals(logins(), 0);
-}

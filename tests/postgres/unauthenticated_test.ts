@@ -1,14 +1,23 @@
+/**
+ * Tests that the agent, the part of pgraft that manages a server, can log in when connections are limited.
+ *
+ * @module
+ */
 import { pidsIn } from "../../base/mod.ts";
-import { assert, assertEquals, assertMatch } from "@std/assert";
-import { LIMIT_MS, STANDALONE, type TestInstance, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
+import { assertEquals, assertGreater, assertMatch } from "@std/assert";
+import {
+  type InstanceKit,
+  LIMIT_MS,
+  STANDALONE,
+  type TestInstance,
+  waitUntil,
+  withInstances,
+} from "../kits/pg/instance/instance_kit.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
 
-/** A few more than max_connections. */
-const LOGINS = 105;
-
+const MAX_CONNECTIONS = 100;
 /** The most connections that the agent keeps open. */
 const AGENT_CONNECTIONS = 4;
-const MAX_CONNECTIONS = 100;
 const PROTOCOL_VERSION_3 = 196_608;
 
 /** Sends a startup message, and never answers the request for a password. */
@@ -23,47 +32,55 @@ async function beginLogin({ port }: TestInstance): Promise<Deno.TcpConn> {
   return conn;
 }
 
-Deno.test("the agent can log in while unauthenticated clients hold all connection slots", async () => {
-  await withInstances(async (kit) => {
+/** Begins more logins than the server allows, and waits until they hold all slots but the agent's. */
+async function fillSlotsWithLogins(kit: InstanceKit, server: TestInstance): Promise<void> {
+  for (let count = 0; count < MAX_CONNECTIONS + 5; count++) {
+    const conn = await beginLogin(server);
+    kit.defer(() => conn.close());
+  }
+  await waitUntil("no connection slot is left", () => {
+    const logins = pidsIn(server.dataDir).filter((pid) => titleOf(pid).endsWith("authentication"));
+    return logins.length >= MAX_CONNECTIONS - AGENT_CONNECTIONS;
+  });
+}
+
+Deno.test("the agent can log in, with a warning, while unauthenticated clients hold all connection slots", () =>
+  withInstances(async (kit) => {
     const server = await kit.primary("full");
-    const { instance } = server;
-    const unauthenticated: Deno.TcpConn[] = [];
-    kit.defer(() => unauthenticated.forEach((conn) => conn.close()));
+    await fillSlotsWithLogins(kit, server);
 
-    for (let remaining = LOGINS; remaining > 0; remaining--) {
-      unauthenticated.push(await beginLogin(server));
-    }
-    const waiting = (): number =>
-      pidsIn(server.dataDir).filter((pid) => titleOf(pid).endsWith("authentication")).length;
-    // They take all slots but the agent's.
-    await waitUntil("no connection slot is left", () => waiting() >= MAX_CONNECTIONS - AGENT_CONNECTIONS);
+    const session = await server.instance.open({ timeoutMs: LIMIT_MS });
+    kit.defer(() => session.end());
 
-    const agentSession = await instance.open({ timeoutMs: LIMIT_MS });
-    assert(agentSession.pid > 0);
-    await agentSession.end();
+    assertGreater(session.pid, 0);
     assertMatch(server.log.join("\n"), /connection_slots_exhausted/);
-  });
-});
+  }));
 
-Deno.test("authentication_timeout is ten seconds unless the user sets it", async () => {
-  await withInstances(async (kit) => {
-    const timeoutOf = async ({ instance }: TestInstance): Promise<unknown> =>
-      (await instance.query("show authentication_timeout"))[0];
+Deno.test("authentication_timeout is ten seconds by default", () =>
+  withInstances(async (kit) => {
+    const { instance } = await kit.primary("short");
 
-    assertEquals(await timeoutOf(await kit.primary("short")), { authentication_timeout: "10s" });
-    const long = new Map([["authentication_timeout", "45s"]]);
-    assertEquals(await timeoutOf(await kit.primary("long", { parameters: long })), { authentication_timeout: "45s" });
-  });
-});
+    assertEquals(await instance.query("show authentication_timeout"), [{ authentication_timeout: "10s" }]);
+  }));
 
-Deno.test("the login check passes despite a connection limit on the database postgres", async () => {
-  await withInstances(async (kit) => {
+Deno.test("the user can set authentication_timeout", () =>
+  withInstances(async (kit) => {
+    const { instance } = await kit.primary("long", { parameters: new Map([["authentication_timeout", "45s"]]) });
+
+    assertEquals(await instance.query("show authentication_timeout"), [{ authentication_timeout: "45s" }]);
+  }));
+
+// checkLogin() logs in as an unprivileged role, to prove that the server admits clients.
+Deno.test("checkLogin() passes despite a connection limit on the database postgres", () =>
+  withInstances(async (kit) => {
     const { instance } = await kit.initialized("limited");
     await instance.files.render({ ...STANDALONE, hba: "open" });
     await instance.start();
     await instance.promote({ timeoutMs: LIMIT_MS });
     await instance.query("alter database postgres connection limit 0");
+    const password = await instance.logins.resetLoginCheckRole();
 
-    assertEquals(await instance.logins.checkLogin(await instance.logins.resetLoginCheckRole()), { kind: "ok" });
-  });
-});
+    const result = await instance.logins.checkLogin(password);
+
+    assertEquals(result, { kind: "ok" });
+  }));

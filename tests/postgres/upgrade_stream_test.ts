@@ -1,24 +1,44 @@
+/**
+ * In a major upgrade, `upgradeFrames()` streams the primary's upgraded directory to a standby. If the
+ * primary swaps its directories meanwhile, the standby must not take the transfer for complete.
+ *
+ * @module
+ */
 import { assertEquals, assertRejects } from "@std/assert";
 import { decodeDataFrames } from "../../pg/instance/mod.ts";
 import { upgradeFrames, type UpgradeMessage } from "../../pg/upgrade/stream.ts";
 import { withInstances } from "../kits/pg/instance/instance_kit.ts";
 
-Deno.test("the transfer of an upgraded directory fails if the primary swaps it before the last frame (R44)", () =>
+Deno.test("upgradeFrames() (R44)", (t) =>
   withInstances(async (kit) => {
     const { instance, dataDir } = await kit.primary("a");
     await instance.stop("fast");
     // No file is hard-linked, so the directory can serve as both the old and the new one.
-    const chunks = await Array.fromAsync(upgradeFrames(dataDir, dataDir));
-    const frames = await Array.fromAsync(decodeDataFrames<UpgradeMessage>(ReadableStream.from(chunks)));
-    assertEquals(frames.at(-1)?.header.type, "end");
+    const startTransfer = () => upgradeFrames(dataDir, dataDir);
+    const chunks = await Array.fromAsync(startTransfer());
 
-    const swappedDir = `${dataDir}-swapped`;
-    // Swap after the first chunk, and before each of the last two.
-    for (const chunksBeforeSwap of [1, chunks.length - 2, chunks.length - 1]) {
-      const transfer = upgradeFrames(dataDir, dataDir);
-      for (let sent = 0; sent < chunksBeforeSwap; sent++) await transfer.next();
-      await Deno.rename(dataDir, swappedDir);
-      await assertRejects(() => Array.fromAsync(transfer));
-      await Deno.rename(swappedDir, dataDir);
+    await t.step("completes an undisturbed transfer with an end frame", async () => {
+      const frames = await Array.fromAsync(decodeDataFrames<UpgradeMessage>(ReadableStream.from(chunks)));
+
+      assertEquals(frames.at(-1)?.header.type, "end");
+    });
+
+    const swaps = [
+      { moment: "after the first chunk", chunksSent: 1 },
+      { moment: "before the last two chunks", chunksSent: chunks.length - 2 },
+      { moment: "before the last chunk", chunksSent: chunks.length - 1 },
+    ];
+    for (const { moment, chunksSent } of swaps) {
+      await t.step(`fails if the directory is swapped ${moment}`, async () => {
+        const transfer = startTransfer();
+        for (let sent = 0; sent < chunksSent; sent++) await transfer.next();
+
+        await Deno.rename(dataDir, `${dataDir}-swapped`);
+        try {
+          await assertRejects(() => Array.fromAsync(transfer));
+        } finally {
+          await Deno.rename(`${dataDir}-swapped`, dataDir);
+        }
+      });
     }
   }));

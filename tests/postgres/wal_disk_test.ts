@@ -1,9 +1,13 @@
 /**
- * Tests wal_dir, which puts pg_wal on another disk. Each data directory links to its own subdirectory there.
+ * Tests the setting wal_dir, which puts pg_wal on another disk. Each data directory links to its own subdirectory
+ * there.
+ *
+ * A clone is built in a staging directory, and keeps the data directory that it replaces until `dropOld()`. The steps
+ * of a test share its servers, and run in order.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotEquals, assertNotMatch, assertRejects } from "@std/assert";
 import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
 import { listNames, removeIfExists } from "../../base/mod.ts";
@@ -13,14 +17,15 @@ import {
   following,
   type InstanceKit,
   isStreaming,
-  type Link,
   STANDALONE,
   waitUntil,
   withInstances,
 } from "../kits/pg/instance/instance_kit.ts";
-import { createInstance } from "../../pg/instance/instance.ts";
+import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 
 const ORPHANED_WAL_WARNING = /wal_directory_orphaned/;
+/** The reason why a test may destroy data. */
+const SCRATCH = { kind: "scratch" } as const;
 
 /** The runner may have put TMPDIR in /dev/shm, which these tests use as the WAL disk. */
 function withKitOnDisk(test: (kit: InstanceKit) => Promise<void>): Promise<void> {
@@ -38,77 +43,119 @@ function walOf(dataDir: string): Promise<string> {
   return Deno.realPath(join(dataDir, "pg_wal"));
 }
 
-Deno.test(
-  "each clone has its own WAL directory, which is removed with its data directory",
-  () =>
-    withKitOnDisk(async (kit) => {
-      const walDir = await otherDisk(kit);
-      const source = await kit.primary("a");
-      await source.instance.slots.setSlots(["pgraft_b"]);
-      const target = await kit.make("b", { walDir });
-      const { data, rejoin } = target.instance;
-      const clone = (link?: Link): Promise<void> => rejoin.clone(cloneFrom(source, link));
-      const sortedNames = (...paths: string[]): string[] => paths.map((path) => basename(path)).sort();
+/** Asserts that a directory has exactly these entries, which are given as paths. */
+async function assertHasOnly(directory: string, paths: readonly string[]): Promise<void> {
+  assertEquals(await listNames(directory), paths.map((path) => basename(path)).sort());
+}
 
-      // Neither a crashed clone nor an interrupted one leaves a WAL directory.
+Deno.test("the WAL directories of repeated clones", (t) =>
+  withKitOnDisk(async (kit) => {
+    const walDir = await otherDisk(kit);
+    const source = await kit.primary("a");
+    await source.instance.slots.setSlots(["pgraft_b"]);
+    const target = await kit.make("b", { walDir });
+    const { data, rejoin } = target.instance;
+
+    await t.step("a clone leaves no WAL directory of a crashed clone", async () => {
       await Deno.mkdir(data.staging);
       await data.walDisk.place(data.staging);
-      await clone();
-      const first = await walOf(data.path);
-      await assertRejects(() => clone(cutBefore("end")));
-      assertEquals(await listNames(walDir), sortedNames(first));
 
-      // A replaced data directory keeps its WAL.
-      await clone();
-      const second = await walOf(data.path);
-      assertEquals(await listNames(walDir), sortedNames(first, second));
+      await rejoin.clone(cloneFrom(source));
 
+      await assertHasOnly(walDir, [await walOf(data.path)]);
+    });
+    const firstWal = await walOf(data.path);
+
+    await t.step("an interrupted clone leaves no WAL directory", async () => {
+      await assertRejects(() => rejoin.clone(cloneFrom(source, cutBefore("end"))));
+
+      await assertHasOnly(walDir, [firstWal]);
+    });
+
+    await t.step("a replaced data directory keeps its WAL", async () => {
+      await rejoin.clone(cloneFrom(source));
+
+      await assertHasOnly(walDir, [firstWal, await walOf(data.path)]);
+    });
+    const secondWal = await walOf(data.path);
+
+    await t.step("the second clone can stream", async () => {
       await target.instance.files.render(following(source, "b"));
+
       await target.instance.start();
+
       await waitUntil("it streams", () => isStreaming(target));
+    });
+
+    await t.step("a data directory that is moved aside keeps its WAL", async () => {
       await target.instance.stop("fast");
+      await data.dropOld(SCRATCH);
 
-      // So does one that was moved aside, while a removed one does not.
-      await data.dropOld({ kind: "scratch" });
-      assertEquals(await walOf(await data.moveAside("aside")), second);
-      await clone();
-      await data.removeData({ kind: "scratch" });
-      assertEquals(await listNames(walDir), sortedNames(second));
-      await data.dropOld({ kind: "scratch" });
-      assert(!ORPHANED_WAL_WARNING.test(target.log.join()));
+      const movedPath = await data.moveAside("aside");
 
-      // If the operator deletes a data directory, its WAL is reported but not deleted.
+      assertEquals(await walOf(movedPath), secondWal);
+    });
+
+    await t.step("a removed data directory takes its WAL with it", async () => {
+      await rejoin.clone(cloneFrom(source));
+
+      await data.removeData(SCRATCH);
+
+      await assertHasOnly(walDir, [secondWal]);
+    });
+
+    await t.step("the WAL of the directory that was moved aside is not reported as orphaned", async () => {
+      await data.dropOld(SCRATCH);
+
+      assertNotMatch(target.log.join(), ORPHANED_WAL_WARNING);
+    });
+
+    await t.step("once the operator deletes that directory, its WAL is reported but not deleted", async () => {
       await removeIfExists(`${data.path}.aside`);
-      await data.dropOld({ kind: "scratch" });
+
+      await data.dropOld(SCRATCH);
+
       assertMatch(target.log.join(), ORPHANED_WAL_WARNING);
-      assertEquals(await listNames(walDir), sortedNames(second));
-    }),
-);
+      await assertHasOnly(walDir, [secondWal]);
+    });
+  }));
 
-Deno.test(
-  "an operator's pg_wal link stays until wal_dir is set and the server restarts, and its files are kept",
-  () =>
-    withKitOnDisk(async (kit) => {
-      const walDir = await otherDisk(kit);
-      const server = await kit.initialized("a");
-      const [link, operatorsWal] = [join(server.dataDir, "pg_wal"), join(kit.root, "own")];
-      await Deno.rename(link, operatorsWal);
-      await Deno.symlink(operatorsWal, link);
+async function pendingRestartOf(instance: Instance): Promise<readonly string[]> {
+  return (await instance.status.viewConfiguration({ timeoutMs: 60_000 })).pendingRestart;
+}
 
+Deno.test("a pg_wal that the operator has linked elsewhere", (t) =>
+  withKitOnDisk(async (kit) => {
+    const walDir = await otherDisk(kit);
+    const server = await kit.initialized("a");
+    const operatorsWal = join(kit.root, "own");
+    await Deno.rename(join(server.dataDir, "pg_wal"), operatorsWal);
+    await Deno.symlink(operatorsWal, join(server.dataDir, "pg_wal"));
+
+    await t.step("stays in use without wal_dir", async () => {
       await server.instance.files.render(STANDALONE);
       await server.instance.start();
+
       assertEquals(await walOf(server.dataDir), operatorsWal);
+    });
 
-      const instance = await createInstance({ ...server.options, walDir });
-      kit.defer(() => instance.close());
-      const isRestartPending = async (): Promise<boolean> =>
-        (await instance.status.viewConfiguration({ timeoutMs: 60_000 })).pendingRestart.includes("wal_dir");
-      assert(await isRestartPending());
+    // pgraft is restarted with wal_dir, while PostgreSQL keeps running.
+    const instance = await createInstance({ ...server.options, walDir });
+    kit.defer(() => instance.close());
 
+    await t.step("makes a new wal_dir wait for a restart", async () => {
+      assert((await pendingRestartOf(instance)).includes("wal_dir"));
+    });
+
+    await t.step("moves to wal_dir at the restart", async () => {
       await instance.stop("fast");
       await instance.start();
-      assert(!await isRestartPending());
+
       assertEquals(dirname(await walOf(server.dataDir)), walDir);
-      assert((await listNames(operatorsWal)).length > 0);
-    }),
-);
+      assert(!(await pendingRestartOf(instance)).includes("wal_dir"));
+    });
+
+    await t.step("leaves its files in the operator's directory", async () => {
+      assertNotEquals(await listNames(operatorsWal), []);
+    });
+  }));

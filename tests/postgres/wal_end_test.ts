@@ -1,4 +1,12 @@
-import { assert, assertEquals } from "@std/assert";
+/**
+ * `findWalEnd()` reads a server's WAL files to find where recovery would end. Its `run` is a cache key: a search
+ * resumes while that is unchanged. `isShort` in its result says that the WAL ends before the data is consistent.
+ *
+ * `retentionBytes()` decides how much WAL replication slots may retain.
+ *
+ * @module
+ */
+import { assertEquals, assertGreater, assertGreaterOrEqual } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../base/mod.ts";
 import { LIMIT_MS, type TestInstance, withInstances, writeRow } from "../kits/pg/instance/instance_kit.ts";
@@ -7,31 +15,47 @@ import type { FoundWalEnd } from "../../pg/instance/wal/wal.ts";
 import { segmentOf, walSegmentName } from "../../pg/instance/wal/file_names.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
+/** The kit's servers have small WAL segments. */
+const SEGMENT_BYTES = 1024 * 1024;
+const SECTOR_BYTES = 512;
+const GB = 2 ** 30;
 
-/** Ordinary records, one that spans segments, and one that ends a segment early. */
-const STATEMENTS = [
-  "create table public.many as select generate_series(1, 20000) as n",
-  "select pg_logical_emit_message(true, 'test', repeat('x', 10000000))",
-  "select pg_switch_wal()",
-  "insert into public.many values (0)",
-];
+/** Writes ordinary records, one that spans about ten segments, one that ends a segment early, and a last commit. */
+async function writeVariedWal({ instance }: TestInstance): Promise<void> {
+  await instance.query("create table public.many as select generate_series(1, 20000) as n", [], LIMIT);
+  await instance.query("select pg_logical_emit_message(true, 'test', repeat('x', 10000000))", [], LIMIT);
+  await instance.query("select pg_switch_wal()", [], LIMIT);
+  await instance.query("insert into public.many values (0)", [], LIMIT);
+}
 
-/** Polls until the WAL files have been read. `run` identifies the server's run for the cached result. */
-async function findWalEnd({ instance }: TestInstance, run: string): Promise<FoundWalEnd | null> {
+/** Calls `findWalEnd()` until it has read the files. */
+async function findWalEnd({ instance }: TestInstance, { run }: { run: string }): Promise<FoundWalEnd> {
   for (;;) {
     const end = await instance.wal.findWalEnd({ run, replayLsn: null });
-    if (end !== "reading") return end;
+    if (end !== "reading") return present(end, "an end");
   }
 }
 
-const SEGMENT_BYTES = 1 << 20;
-
-async function zeroSectorAt({ instance, dataDir }: TestInstance, lsn: number): Promise<void> {
+async function segmentPathAt({ instance, dataDir }: TestInstance, lsn: number): Promise<string> {
   const timeline = await instance.wal.newestTimeline();
-  const name = walSegmentName(timeline, segmentOf(lsn, SEGMENT_BYTES), SEGMENT_BYTES);
-  using file = await Deno.open(join(dataDir, "pg_wal", name), { write: true });
+  return join(dataDir, "pg_wal", walSegmentName(timeline, segmentOf(lsn, SEGMENT_BYTES), SEGMENT_BYTES));
+}
+
+async function zeroSectorAt(server: TestInstance, lsn: number): Promise<void> {
+  using file = await Deno.open(await segmentPathAt(server, lsn), { write: true });
   await file.seek(lsn % SEGMENT_BYTES, Deno.SeekMode.Start);
-  await file.write(new Uint8Array(512));
+  await file.write(new Uint8Array(SECTOR_BYTES));
+}
+
+/** Copies the first record of a segment to `lsn` in the same segment. */
+async function copyFirstRecordTo(server: TestInstance, lsn: number): Promise<void> {
+  const path = await segmentPathAt(server, lsn);
+  const bytes = await Deno.readFile(path);
+  // The record follows the segment's long page header, and begins with its length.
+  const longHeaderBytes = 40;
+  const recordBytes = new DataView(bytes.buffer).getUint32(longHeaderBytes, true);
+  bytes.copyWithin(lsn % SEGMENT_BYTES, longHeaderBytes, longHeaderBytes + recordBytes);
+  await Deno.writeFile(path, bytes);
 }
 
 /** Where PostgreSQL's own recovery ends. */
@@ -42,79 +66,93 @@ async function recoveredLsn({ instance }: TestInstance): Promise<number | null> 
   return replayLsn;
 }
 
-Deno.test("findWalEnd() agrees with PostgreSQL's recovery, also at a zeroed sector (R37, R38)", () =>
+Deno.test("findWalEnd() after a crash (R37, R38)", (t) =>
+  withInstances(async (kit) => {
+    const server = await kit.primary("a");
+    await server.instance.checkpoint(LIMIT);
+    await writeVariedWal(server);
+    const { flushLsn, timeline } = await server.instance.status.observe(LIMIT);
+    await server.instance.stop("immediate");
+
+    const intactEnd = await findWalEnd(server, { run: "intact" });
+
+    await t.step("finds all flushed WAL", () => {
+      assertGreaterOrEqual(intactEnd.lsn, present(flushLsn, "a flush LSN"));
+      assertEquals(intactEnd.timeline, timeline);
+      assertEquals(intactEnd.isShort, false);
+    });
+
+    await t.step("stops before a zeroed sector, where PostgreSQL's recovery does", async () => {
+      // Four segments before the end is within the long record. The second sector leaves the page's header alone.
+      const segmentLsn = (segmentOf(intactEnd.lsn, SEGMENT_BYTES) - 4) * SEGMENT_BYTES;
+      await zeroSectorAt(server, segmentLsn + SECTOR_BYTES);
+
+      const end = await findWalEnd(server, { run: "damaged" });
+
+      assertGreater(segmentLsn, end.lsn);
+      assertEquals(end.lsn, await recoveredLsn(server));
+    });
+  }));
+
+Deno.test("findWalEnd() reads the files again after the server has run, even with the same cache key (R37)", () =>
+  withInstances(async (kit) => {
+    const server = await kit.primary("a");
+    await server.instance.stop("fast");
+    const cachedEnd = await findWalEnd(server, { run: "stopped" });
+    await server.instance.start();
+    await server.instance.stop("fast");
+    // This is within the last record, the shutdown checkpoint.
+    await zeroSectorAt(server, cachedEnd.lsn - 64);
+
+    const end = await findWalEnd(server, { run: "stopped" });
+
+    assertGreater(cachedEnd.lsn, end.lsn);
+  }));
+
+Deno.test("findWalEnd() ignores an old record after the end of WAL, as in a recycled file (R37)", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a");
     const { instance } = server;
-    await instance.checkpoint(LIMIT);
-    for (const sql of STATEMENTS) await instance.query(sql, [], LIMIT);
-    const { flushLsn, timeline } = await instance.status.observe(LIMIT);
-    await instance.stop("immediate");
-
-    const intactEnd = present(await findWalEnd(server, "whole"), "an end");
-    assert(intactEnd.lsn >= (flushLsn ?? Infinity));
-    assertEquals([intactEnd.timeline, intactEnd.isShort], [timeline, false]);
-
-    // This is within the long record, and leaves the page's header alone.
-    const damagedLsn = (segmentOf(intactEnd.lsn, SEGMENT_BYTES) - 4) * SEGMENT_BYTES;
-    await zeroSectorAt(server, damagedLsn + 512);
-    const damagedEnd = present(await findWalEnd(server, "damaged"), "an end");
-    assert(damagedEnd.lsn < damagedLsn);
-    assertEquals(damagedEnd.lsn, await recoveredLsn(server));
-  }));
-
-Deno.test("findWalEnd() reads the files again after the server has run (R37)", () =>
-  withInstances(async (kit) => {
-    const server = await kit.primary("a");
-    const { instance } = server;
-    await instance.stop("fast");
-    const first = present(await findWalEnd(server, "stopped"), "an end");
-
-    // Damage the last record after another run. A cached result would not show that.
-    await instance.start();
-    await instance.stop("fast");
-    await zeroSectorAt(server, first.lsn - 64);
-
-    const second = present(await findWalEnd(server, "stopped"), "an end");
-    assert(second.lsn < first.lsn);
-  }));
-
-Deno.test("retentionBytes() gives slots half of the disk, or nearly all for a synchronous standby (R41)", () => {
-  const gb = 2 ** 30;
-  const rows = [
-    { spaceGb: 100, neededGb: 0, retainedGb: 50 },
-    { spaceGb: 100, neededGb: 24, retainedGb: 50 },
-    { spaceGb: 100, neededGb: 25, retainedGb: 90 },
-    { spaceGb: 10, neededGb: 5, retainedGb: 8 },
-    { spaceGb: 2, neededGb: 1, retainedGb: 1 },
-  ];
-
-  for (const { spaceGb, neededGb, retainedGb } of rows) {
-    assertEquals(retentionBytes(spaceGb * gb, neededGb * gb), retainedGb * gb);
-  }
-});
-
-Deno.test("an old record after the end of WAL, as in a recycled file, is not mistaken for the next one (R37)", () =>
-  withInstances(async (kit) => {
-    const server = await kit.primary("a");
-    const { instance, dataDir } = server;
     await instance.checkpoint(LIMIT);
     await instance.query("select pg_switch_wal()", [], LIMIT);
     await writeRow(server, 1);
     const { timeline } = await instance.status.observe(LIMIT);
     await instance.stop("immediate");
-    const { lsn } = present(await findWalEnd(server, "first"), "an end");
+    const { lsn } = await findWalEnd(server, { run: "intact" });
 
-    // Copy the segment's first record, which follows its long page header, to the end of the WAL.
-    const longHeaderBytes = 40;
-    const name = walSegmentName(timeline, segmentOf(lsn, SEGMENT_BYTES), SEGMENT_BYTES);
-    const bytes = await Deno.readFile(join(dataDir, "pg_wal", name));
-    const recordBytes = new DataView(bytes.buffer).getUint32(longHeaderBytes, true);
-    bytes.copyWithin(lsn % SEGMENT_BYTES, longHeaderBytes, longHeaderBytes + recordBytes);
-    await Deno.writeFile(join(dataDir, "pg_wal", name), bytes);
+    await copyFirstRecordTo(server, lsn);
 
-    for (const replayLsn of [null, lsn]) {
-      const end = await instance.wal.findWalEnd({ run: `${replayLsn}`, replayLsn });
+    await t.step("if the replay position is unknown", async () => {
+      const end = await instance.wal.findWalEnd({ run: "stopped", replayLsn: null });
+
       assertEquals(end, { lsn, timeline, isShort: false });
-    }
+    });
+
+    await t.step("if replay has reached the old record", async () => {
+      const end = await instance.wal.findWalEnd({ run: "replayed", replayLsn: lsn });
+
+      assertEquals(end, { lsn, timeline, isShort: false });
+    });
   }));
+
+/** `neededGb` is the WAL that the synchronous standbys still need. */
+function retainedGb({ spaceGb, neededGb }: { spaceGb: number; neededGb: number }): number {
+  return retentionBytes(spaceGb * GB, neededGb * GB) / GB;
+}
+
+Deno.test("retentionBytes() gives half of the space while less than a quarter is needed (R41)", () => {
+  assertEquals(retainedGb({ spaceGb: 100, neededGb: 0 }), 50);
+  assertEquals(retainedGb({ spaceGb: 100, neededGb: 24 }), 50);
+});
+
+Deno.test("retentionBytes() gives 90% of the space once a quarter is needed (R41)", () => {
+  assertEquals(retainedGb({ spaceGb: 100, neededGb: 25 }), 90);
+});
+
+Deno.test("retentionBytes() leaves 2 GB free when it raises the limit (R41)", () => {
+  assertEquals(retainedGb({ spaceGb: 10, neededGb: 5 }), 8);
+});
+
+Deno.test("retentionBytes() never gives less than half of the space (R41)", () => {
+  assertEquals(retainedGb({ spaceGb: 2, neededGb: 1 }), 1);
+});

@@ -1,12 +1,19 @@
 /**
- * Tests cache warming with real servers. A scan lists the primary's frequently used blocks, the "hot set". A pass loads
- * them into a standby's shared buffers with pg_prewarm. `provenShare()` is the part that a pass found already cached.
+ * Tests cache warming with real servers.
+ *
+ * - A scan lists the primary's frequently used blocks, the "hot set".
+ * - A pass loads them into a standby's shared buffers with pg_prewarm. It pauses while the standby's replay is behind.
+ * - A pass counts the blocks that are `hot`, that it `found` cached, and that it `loaded`. `provenShare()` is found /
+ *   hot.
+ * - A sample is a pass over about 1000 evenly spread blocks.
+ *
+ * The steps of a test share its servers, and run in order.
  *
  * @module
  */
-import { assert, assertEquals, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertGreater, assertGreaterOrEqual, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { nullIfMissing, present, Scope, seededRandom, systemClock } from "../../base/mod.ts";
+import { pathExists, present, seededRandom, systemClock } from "../../base/mod.ts";
 import type { DedicatedConnection } from "../../pg/instance/mod.ts";
 import { changeCatalog } from "../../server/catalog/changes.ts";
 import { hasMoved, type HotSet, type PassCounts, provenShare } from "../../server/warming/hot_set.ts";
@@ -25,6 +32,7 @@ import { createSkippingClock } from "../kits/server/store/skipping_clock.ts";
 const { signal } = new AbortController();
 const LIMIT = { timeoutMs: LIMIT_MS };
 const TABLE_BLOCKS = 1000;
+/** A pass at full speed, which replay never holds up. */
 const UNLIMITED: LoadOptions = {
   clock: systemClock(),
   random: seededRandom(1),
@@ -51,42 +59,48 @@ function addPrewarm({ instance }: TestInstance): Promise<null> {
   return changeCatalog(instance, { kind: "create_extension", name: "pg_prewarm", database: "shop" });
 }
 
-/** Creates a table with one row in each block. */
-function createTable(name: string, kind = ""): string {
-  return `create ${kind} table public.${name} (id int, filler text) with (fillfactor = 10, autovacuum_enabled = off);
+/** Creates a table with one row in each block. The table "unlogged" is what its name says. */
+function createTable(name: string): string {
+  const kind = name === "unlogged" ? "unlogged table" : "table";
+  return `create ${kind} public.${name} (id int, filler text) with (fillfactor = 10, autovacuum_enabled = off);
     insert into public.${name} select id, repeat('x', 1000) from generate_series(1, ${TABLE_BLOCKS}) as id`;
 }
 
 /** The tables are written before a restart, so they are hot only if a test reads them. The standby starts cold. */
-async function startServers(kit: InstanceKit, tables: readonly string[], standbyBuffers = "64MB"): Promise<Servers> {
+async function startServers(
+  kit: InstanceKit,
+  tables: readonly string[],
+  { standbyBuffers = "64MB" } = {},
+): Promise<Servers> {
   const primary = await kit.primary("a");
   await primary.instance.query("create role shopkeeper");
   await primary.instance.query("create database shop owner shopkeeper", [], LIMIT);
   await addPrewarm(primary);
   await run(primary, "create schema tests", "create extension pg_buffercache schema tests");
-  await run(primary, ...tables.map((name) => createTable(name, name === "unlogged" ? name : "")));
+  await run(primary, ...tables.map(createTable));
   await primary.instance.stop("fast");
   await primary.instance.startAsPrimary(LIMIT);
   const standby = await kit.standby("b", primary, { parameters: new Map([["shared_buffers", standbyBuffers]]) });
   return { primary, standby };
 }
 
-/** Reads a whole table `uses` times on the primary. */
-function makeHot({ primary }: Servers, table: string, uses = 3): Promise<unknown> {
+/** Reads a whole table `uses` times on the primary. More than one use makes it hot. */
+function makeHot({ primary }: Servers, table: string, { uses = 3 } = {}): Promise<unknown> {
   return run(primary, `select count(pg_prewarm('public.${table}')) from generate_series(1, ${uses})`);
 }
 
-async function scan({ primary }: Servers, availableBytes = Infinity): Promise<HotSet> {
+async function scan({ primary }: Servers, { availableBytes = Infinity } = {}): Promise<HotSet> {
   const oid = Number(await run(primary, "select oid from pg_database where datname = 'shop'"));
   return await scanHotSet(primary.instance, { databases: [oid], availableBytes, signal });
 }
 
-function replayed({ primary, standby }: Servers): Promise<void> {
+function waitForReplay({ primary, standby }: Servers): Promise<void> {
   return waitUntil("the standby has replayed everything", () => hasReplayedAll(standby, primary));
 }
 
+/** Runs one pass on the standby. */
 async function load(servers: Servers, hotSet: HotSet, options: Partial<LoadOptions> = {}): Promise<PassCounts> {
-  await replayed(servers);
+  await waitForReplay(servers);
   return await loadHotSet(servers.standby.instance, hotSet, { ...UNLIMITED, ...options });
 }
 
@@ -100,11 +114,19 @@ async function bufferedBlocks({ standby }: Servers, table: string): Promise<numb
   );
 }
 
-Deno.test("a standby loads the primary's hot blocks once, and no others", () =>
+/** Starts servers whose only table, "hot", is hot on the primary. */
+async function startWithHotTable(kit: InstanceKit): Promise<Servers> {
+  const servers = await startServers(kit, ["hot"]);
+  await makeHot(servers, "hot");
+  return servers;
+}
+
+Deno.test("warming a cold standby", (t) =>
   withInstances(async (kit) => {
     const servers = await startServers(kit, ["hot", "scattered", "read_once"]);
     await makeHot(servers, "hot");
-    await makeHot(servers, "read_once", 1);
+    await makeHot(servers, "read_once", { uses: 1 });
+    // Use every tenth block three times.
     await run(
       servers.primary,
       `select count(pg_prewarm('public.scattered', 'buffer', 'main', block, block))
@@ -112,75 +134,120 @@ Deno.test("a standby loads the primary's hot blocks once, and no others", () =>
     );
     const hotSet = await scan(servers);
 
-    const first = await load(servers, hotSet);
-    const buffered = await Promise.all(
-      ["hot", "scattered", "read_once"].map((table) => bufferedBlocks(servers, table)),
-    );
-    assertEquals(buffered, [TABLE_BLOCKS, TABLE_BLOCKS / 10, 0]);
-    // The first pass loads all of `hot` and a tenth of `scattered`. The second finds them cached.
-    assert(first.loaded >= 1.1 * TABLE_BLOCKS && provenShare(first) < 0.2, JSON.stringify(first));
-    const second = await load(servers, hotSet);
-    assertEquals([second.loaded, provenShare(second)], [0, 1]);
-    // The scan leaves no function behind.
-    assertEquals(await servers.primary.instance.query("select from pg_proc where proname = 'buffers'"), []);
+    const firstPass = await load(servers, hotSet);
+
+    await t.step("the first pass loads the hot blocks, and no others", async () => {
+      assertEquals(await bufferedBlocks(servers, "hot"), TABLE_BLOCKS);
+      assertEquals(await bufferedBlocks(servers, "scattered"), TABLE_BLOCKS / 10);
+      assertEquals(await bufferedBlocks(servers, "read_once"), 0);
+    });
+
+    await t.step("the first pass counts them as loaded, not as found", () => {
+      // The hot set also has some blocks of the system catalogs, which may be cached.
+      assertGreaterOrEqual(firstPass.loaded, TABLE_BLOCKS + TABLE_BLOCKS / 10);
+      assert(provenShare(firstPass) < 0.2, JSON.stringify(firstPass));
+    });
+
+    await t.step("the second pass finds everything cached", async () => {
+      const secondPass = await load(servers, hotSet);
+
+      assertEquals(secondPass.loaded, 0);
+      assertEquals(provenShare(secondPass), 1);
+    });
+
+    await t.step("the scan has left no helper function on the primary", async () => {
+      assertEquals(await servers.primary.instance.query("select from pg_proc where proname = 'buffers'"), []);
+    });
   }));
 
-Deno.test("a sample estimates the share that a standby holds, and notices a hot set that has moved", () =>
+Deno.test("a sample on a standby that has loaded three hot tables", (t) =>
   withInstances(async (kit) => {
     const servers = await startServers(kit, ["a", "b", "c", "d"]);
     for (const table of ["a", "b", "c"]) await makeHot(servers, table);
-    const firstHotSet = await scan(servers);
-    await load(servers, firstHotSet);
-    const stable = await sampleHotSet(servers.standby.instance, firstHotSet, UNLIMITED);
-    assert(!hasMoved(stable) && provenShare(stable) > 0.99, JSON.stringify(stable));
+    const hotSet = await scan(servers);
+    await load(servers, hotSet);
 
-    await makeHot(servers, "d");
-    const moved = await sampleHotSet(servers.standby.instance, await scan(servers), UNLIMITED);
-    // Three of four hot tables are cached, and the sample has loaded a quarter of the fourth.
-    assert(hasMoved(moved) && Math.abs(provenShare(moved) - 0.75) < 0.03, JSON.stringify(moved));
-    assertEquals(await bufferedBlocks(servers, "d"), TABLE_BLOCKS / 4);
+    await t.step("finds the same hot set cached", async () => {
+      const sample = await sampleHotSet(servers.standby.instance, hotSet, UNLIMITED);
+
+      assertEquals(hasMoved(sample), false);
+      assertGreater(provenShare(sample), 0.99);
+    });
+
+    await t.step("notices that a fourth table has become hot", async () => {
+      await makeHot(servers, "d");
+      const newHotSet = await scan(servers);
+
+      const sample = await sampleHotSet(servers.standby.instance, newHotSet, UNLIMITED);
+
+      assertEquals(hasMoved(sample), true);
+      assert(Math.abs(provenShare(sample) - 3 / 4) < 0.03, JSON.stringify(sample));
+    });
+
+    await t.step("has loaded only the sampled quarter of that table", async () => {
+      assertEquals(await bufferedBlocks(servers, "d"), TABLE_BLOCKS / 4);
+    });
   }));
 
-Deno.test("a standby with smaller buffers keeps the hottest blocks, and reports its smaller share", () =>
+Deno.test("a standby whose buffers cannot hold the hot set", (t) =>
   withInstances(async (kit) => {
-    const servers = await startServers(kit, ["tepid", "warm", "hottest"], "20MB");
-    await makeHot(servers, "tepid", 2);
-    await makeHot(servers, "warm", 3);
-    await makeHot(servers, "hottest", 5);
+    // Each table has 8 MB.
+    const servers = await startServers(kit, ["tepid", "warm", "hottest"], { standbyBuffers: "20MB" });
+    await makeHot(servers, "tepid", { uses: 2 });
+    await makeHot(servers, "warm", { uses: 3 });
+    await makeHot(servers, "hottest", { uses: 5 });
     const hotSet = await scan(servers);
 
     await load(servers, hotSet);
-    const share = provenShare(await load(servers, hotSet));
-    assert(share > 0.4 && share < 0.7, String(share));
-    assertEquals([await bufferedBlocks(servers, "hottest"), await bufferedBlocks(servers, "tepid")], [TABLE_BLOCKS, 0]);
+    const secondPass = await load(servers, hotSet);
+
+    await t.step("reports that it holds only about half", () => {
+      const share = provenShare(secondPass);
+
+      assert(share > 0.4 && share < 0.7, String(share));
+    });
+
+    await t.step("prefers the hottest blocks", async () => {
+      assertEquals(await bufferedBlocks(servers, "hottest"), TABLE_BLOCKS);
+      assertEquals(await bufferedBlocks(servers, "tepid"), 0);
+    });
   }));
 
-Deno.test("blocks that no longer exist on the standby are neither loaded nor counted as missing", () =>
+Deno.test("a pass does not count blocks that do not exist on the standby as missing", (t) =>
   withInstances(async (kit) => {
     const tables = ["dropped", "truncated", "rewritten", "shrunk", "unlogged", "kept"];
     const servers = await startServers(kit, tables);
     for (const table of tables) await makeHot(servers, table);
     const hotSet = await scan(servers);
 
-    await run(
-      servers.primary,
-      "drop table public.dropped",
-      "truncate public.truncated",
-      "vacuum full public.rewritten",
-      "delete from public.shrunk where id > 100",
-      "vacuum public.shrunk",
-      "select pg_switch_wal()",
-    );
+    await t.step("those of unlogged tables, and of tables that have changed since the scan", async () => {
+      await run(
+        servers.primary,
+        "drop table public.dropped",
+        "truncate public.truncated",
+        "vacuum full public.rewritten",
+        "delete from public.shrunk where id > 100",
+        "vacuum public.shrunk",
+        "select pg_switch_wal()",
+      );
 
-    await load(servers, hotSet);
-    assertEquals(provenShare(await load(servers, hotSet)), 1);
-    assertEquals(await bufferedBlocks(servers, "kept"), TABLE_BLOCKS);
+      await load(servers, hotSet);
+      const secondPass = await load(servers, hotSet);
 
-    await servers.primary.instance.query("drop database shop", [], LIMIT);
-    assertEquals((await load(servers, hotSet)).hot, 0);
+      assertEquals(provenShare(secondPass), 1);
+      assertEquals(await bufferedBlocks(servers, "kept"), TABLE_BLOCKS);
+    });
+
+    await t.step("those of a dropped database", async () => {
+      await servers.primary.instance.query("drop database shop", [], LIMIT);
+
+      const pass = await load(servers, hotSet);
+
+      assertEquals(pass.hot, 0);
+    });
   }));
 
-Deno.test("a locked table is skipped, and counts as missing", () =>
+Deno.test("a pass skips a locked table, which counts as missing", () =>
   withInstances(async (kit) => {
     const servers = await startServers(kit, ["locked", "free"]);
     await makeHot(servers, "locked");
@@ -188,77 +255,97 @@ Deno.test("a locked table is skipped, and counts as missing", () =>
     const hotSet = await scan(servers);
     const locker = await servers.primary.instance.open({ ...LIMIT, database: "shop" });
     kit.defer(() => locker.end());
+    // The switch flushes the lock's WAL record, so that the standby takes the lock too.
     await locker.run("begin; lock table public.locked; select pg_switch_wal()", [], LIMIT_MS);
 
     await load(servers, hotSet);
     const { hot, found } = await load(servers, hotSet);
+
     assertEquals(hot - found, TABLE_BLOCKS);
-    assertEquals([await bufferedBlocks(servers, "locked"), await bufferedBlocks(servers, "free")], [0, TABLE_BLOCKS]);
+    assertEquals(await bufferedBlocks(servers, "locked"), 0);
+    assertEquals(await bufferedBlocks(servers, "free"), TABLE_BLOCKS);
   }));
 
-/** Starts a pass, and holds it between two batches of the table `hot` while `meanwhile` runs. */
-async function loadAround(servers: Servers, meanwhile: () => Promise<unknown>): Promise<PassCounts> {
+/** Starts a pass, and holds it halfway through the table "hot" by claiming that replay is behind. */
+async function startHeldPass(servers: Servers): Promise<{ resume(): Promise<PassCounts> }> {
   const hotSet = await scan(servers);
   let stage: "before" | "held" | "after" = "before";
-  const loading = load(servers, hotSet, {
+  const pass = load(servers, hotSet, {
     onProgress: ({ loaded }) => {
       if (stage === "before" && loaded > TABLE_BLOCKS / 2) stage = "held";
     },
     isReplayBehind: () => stage === "held",
   });
+  // The pass may fail while it is held. resume() reports that.
+  pass.catch(() => {});
   await waitUntil("the pass is held", () => stage === "held");
-  assert(await bufferedBlocks(servers, "hot") < TABLE_BLOCKS);
-  await meanwhile();
-  await replayed(servers);
-  stage = "after";
-  return await loading;
+  assertGreater(TABLE_BLOCKS, await bufferedBlocks(servers, "hot"));
+  return {
+    resume: () => {
+      stage = "after";
+      return pass;
+    },
+  };
 }
 
-Deno.test("a pass that yields to replay holds no lock, and does not keep its database from being dropped", () =>
+Deno.test("a pass that waits for replay", (t) =>
   withInstances(async (kit) => {
-    const servers = await startServers(kit, ["hot"]);
-    await makeHot(servers, "hot");
-    const locks = "select from pg_locks where relation is not null and pid <> pg_backend_pid()";
+    const servers = await startWithHotTable(kit);
+    const { primary, standby } = servers;
 
-    let isDropped = false;
-    await assertRejects(() =>
-      loadAround(servers, async () => {
-        assertEquals(await servers.standby.instance.query(locks), []);
-        await servers.primary.instance.query("create database copy template shop", [], LIMIT);
-        await servers.primary.instance.query("alter database shop rename to former");
-        await servers.primary.instance.query("drop database former", [], LIMIT);
-        await replayed(servers);
-        isDropped = true;
-      })
-    );
+    const pass = await startHeldPass(servers);
 
-    assert(isDropped);
+    await t.step("holds no lock", async () => {
+      const locks = await standby.instance.query(
+        "select from pg_locks where relation is not null and pid <> pg_backend_pid()",
+      );
+
+      assertEquals(locks, []);
+    });
+
+    await t.step("does not keep the standby from replaying a copy, rename or drop of its database", async () => {
+      await primary.instance.query("create database copy template shop", [], LIMIT);
+      await primary.instance.query("alter database shop rename to former");
+      await primary.instance.query("drop database former", [], LIMIT);
+
+      await waitForReplay(servers);
+    });
+
+    await t.step("fails once its database is gone", async () => {
+      await assertRejects(() => pass.resume());
+    });
   }));
+
+/** As the database's owner, replaces the schema public, and plants a function that creates the file "trapped". */
+async function plantFalsePrewarm(primary: TestInstance, oid: unknown): Promise<void> {
+  await run(
+    primary,
+    "set role shopkeeper",
+    "drop schema public cascade",
+    "create schema public",
+    `create function public.pg_prewarm(regclass, text, text, bigint, bigint) returns bigint
+     language plpgsql as $$ begin copy (select) to program 'touch trapped'; return 0; end $$`,
+    // If the real function's OID has become free, take it. The owner would need hours to wrap the counter around.
+    "reset role",
+    `update pg_proc set oid = ${oid}
+     where pronamespace = 'public'::regnamespace and not exists (select from pg_proc where oid = ${oid})`,
+  );
+}
 
 Deno.test("an owner who drops public during a pass cannot have a function run under the OID of pg_prewarm", () =>
   withInstances(async (kit) => {
-    const servers = await startServers(kit, ["hot"]);
-    await makeHot(servers, "hot");
+    const servers = await startWithHotTable(kit);
     const oid = await run(servers.primary, "select oid from pg_proc where proname = 'pg_prewarm'");
     // Before PostgreSQL 15, the schema belongs to the superuser.
     await run(servers.primary, "alter schema public owner to shopkeeper", "alter table public.hot set schema tests");
+    const pass = await startHeldPass(servers);
 
-    const counts = await loadAround(servers, () =>
-      run(
-        servers.primary,
-        "set role shopkeeper",
-        "drop schema public cascade",
-        "create schema public",
-        `create function public.pg_prewarm(regclass, text, text, bigint, bigint) returns bigint
-         language plpgsql as $$ begin copy (select) to program 'touch trapped'; return 0; end $$`,
-        // The owner would need hours to wrap the OID counter around.
-        "reset role",
-        `update pg_proc set oid = ${oid}
-         where pronamespace = 'public'::regnamespace and not exists (select from pg_proc where oid = ${oid})`,
-      ));
+    await plantFalsePrewarm(servers.primary, oid);
+    await waitForReplay(servers);
+    const { hot, found, loaded } = await pass.resume();
 
-    assertEquals(await nullIfMissing(Deno.stat(join(servers.standby.dataDir, "trapped"))), null);
-    assertEquals(counts.found + counts.loaded, counts.hot);
+    assertEquals(await pathExists(join(servers.standby.dataDir, "trapped")), false);
+    assertEquals(found + loaded, hot);
     assertEquals(await bufferedBlocks(servers, "hot"), TABLE_BLOCKS);
   }));
 
@@ -268,32 +355,37 @@ const UNTRUSTED_INSTALLATIONS = {
 };
 
 for (const [what, statement] of Object.entries(UNTRUSTED_INSTALLATIONS)) {
-  Deno.test(`a pg_prewarm ${what} is not used until adding the extension again replaces it`, () =>
+  Deno.test(`a pg_prewarm ${what}`, (t) =>
     withInstances(async (kit) => {
-      const servers = await startServers(kit, ["hot"]);
-      await makeHot(servers, "hot");
+      const servers = await startWithHotTable(kit);
       const hotSet = await scan(servers);
-
       await run(servers.primary, statement);
 
-      await assertRejects(() => load(servers, hotSet), Error, "pg_prewarm");
-      assertEquals(await bufferedBlocks(servers, "hot"), 0);
+      await t.step("is not used", async () => {
+        await assertRejects(() => load(servers, hotSet), Error, "pg_prewarm");
 
-      await addPrewarm(servers.primary);
-      await load(servers, hotSet);
+        assertEquals(await bufferedBlocks(servers, "hot"), 0);
+      });
 
-      assertEquals(await bufferedBlocks(servers, "hot"), TABLE_BLOCKS);
+      await t.step("is repaired by adding the extension again", async () => {
+        await addPrewarm(servers.primary);
+
+        await load(servers, hotSet);
+
+        assertEquals(await bufferedBlocks(servers, "hot"), TABLE_BLOCKS);
+      });
     }));
 }
 
+// A pass polls replay at most 1200 times in all. The skipping clock leaves out the pauses between the polls.
 Deno.test("a pass is abandoned if replay stays behind", () =>
   withInstances(async (kit) => {
-    const servers = await startServers(kit, ["hot"]);
-    await makeHot(servers, "hot");
+    const servers = await startWithHotTable(kit);
     const hotSet = await scan(servers);
     const options = { clock: createSkippingClock(), isReplayBehind: () => true };
 
     await assertRejects(() => load(servers, hotSet, options), Error, "Replay");
+
     assertEquals(await bufferedBlocks(servers, "hot"), 0);
   }));
 
@@ -303,21 +395,26 @@ Deno.test("a pass is also abandoned if replay catches up only for moments", () =
     const servers = await startServers(kit, tables);
     for (const table of tables) await makeHot(servers, table);
     const hotSet = await scan(servers);
-    const pollsPerLag = 600;
+    // No single wait reaches the limit of 1200 polls, but their sum does.
+    const pollsPerWait = 600;
     let polls = 0;
-    const options = { clock: createSkippingClock(), isReplayBehind: () => ++polls % pollsPerLag !== 0 };
+    const isReplayBehind = (): boolean => {
+      polls += 1;
+      return polls % pollsPerWait !== 0;
+    };
 
-    await assertRejects(() => load(servers, hotSet, options), Error, "Replay");
+    await assertRejects(() => load(servers, hotSet, { clock: createSkippingClock(), isReplayBehind }), Error, "Replay");
   }));
 
 Deno.test("an aborted pass closes its session", () =>
   withInstances(async (kit) => {
-    const servers = await startServers(kit, ["hot"]);
-    await makeHot(servers, "hot");
-    await using scope = new Scope();
+    const servers = await startWithHotTable(kit);
     const hotSet = await scan(servers);
+    const controller = new AbortController();
+    const options = { signal: controller.signal, onProgress: () => controller.abort() };
 
-    await assertRejects(() => load(servers, hotSet, { signal: scope.signal, onProgress: () => scope.abort() }));
+    await assertRejects(() => load(servers, hotSet, options));
+
     await waitUntil("the session has ended", async () => {
       return (await servers.standby.instance.query("select from pg_stat_activity where datname = 'shop'")).length === 0;
     });
@@ -334,27 +431,37 @@ async function fillConnections(kit: InstanceKit, { instance }: TestInstance): Pr
   while (clients.length < present(limit, "a row").free - 1) clients.push(await instance.open(LIMIT));
 }
 
-Deno.test("a pass releases its connection when clients need it", () =>
+Deno.test("a waiting pass releases its connection when clients need it", () =>
   withInstances(async (kit) => {
-    const servers = await startServers(kit, ["hot"]);
-    await makeHot(servers, "hot");
-    let isHeld = false;
-    const loading = load(servers, await scan(servers), { isReplayBehind: () => isHeld = true });
-    const rejection = assertRejects(() => loading, Error, "max_connections");
-    await waitUntil("the pass is held", () => isHeld);
+    const servers = await startWithHotTable(kit);
+    const hotSet = await scan(servers);
+    let isWaiting = false;
+    const isReplayBehind = (): boolean => {
+      isWaiting = true;
+      return true;
+    };
+    const passFails = assertRejects(() => load(servers, hotSet, { isReplayBehind }), Error, "max_connections");
+    await waitUntil("the pass waits for replay", () => isWaiting);
 
     await fillConnections(kit, servers.standby);
-    await rejection;
+
+    await passFails;
   }));
 
-Deno.test("nothing is scanned or loaded when memory or connections are short", () =>
+Deno.test("warming does not begin when resources are short", (t) =>
   withInstances(async (kit) => {
-    const servers = await startServers(kit, ["hot"]);
-    await makeHot(servers, "hot");
-    await assertRejects(() => scan(servers, 1024 * 1024), Error, "memory");
+    const servers = await startWithHotTable(kit);
 
-    const hotSet = await scan(servers);
-    await fillConnections(kit, servers.standby);
-    await assertRejects(() => load(servers, hotSet), Error, "max_connections");
-    assertEquals(await bufferedBlocks(servers, "hot"), 0);
+    await t.step("a scan is refused with only 1 MB of free memory", async () => {
+      await assertRejects(() => scan(servers, { availableBytes: 1024 * 1024 }), Error, "memory");
+    });
+
+    await t.step("a pass is refused if it would take the last connection slot", async () => {
+      const hotSet = await scan(servers);
+      await fillConnections(kit, servers.standby);
+
+      await assertRejects(() => load(servers, hotSet), Error, "max_connections");
+
+      assertEquals(await bufferedBlocks(servers, "hot"), 0);
+    });
   }));
