@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { assert } from "@std/assert";
+import { assert, assertGreater } from "@std/assert";
 import { simulateArchive } from "./archive/run.ts";
 import { simulatePg } from "./pg/mod.ts";
 import { simulate } from "./raft/mod.ts";
@@ -14,15 +14,21 @@ const RAFT_STEPS = 20_000;
 for (const seed of [1, 2]) {
   Deno.test(`Raft survives faults: deno task sim --seed ${seed} --steps ${RAFT_STEPS}`, () => {
     const { committed, faults } = simulate({ seed, steps: RAFT_STEPS });
-    assert(committed > 0 && faults.size > 0);
+
+    // A run without commits or without faults would prove nothing.
+    assertGreater(committed, 0);
+    assertGreater(faults.size, 0);
   });
 
   Deno.test(`failover loses no acknowledged commit: deno task sim --pg --seed ${seed}`, async () => {
     const { counts } = await simulatePg({ seed });
-    assert(counts.has("acknowledged"));
+
+    assert(counts.has("acknowledged"), "no commit was acknowledged, so none could be lost");
   });
 
   Deno.test(`the archive stays restorable: deno task sim --archive --seed ${seed}`, async () => {
-    await simulateArchive(seed, null);
+    const trace = null;
+
+    await simulateArchive(seed, trace);
   });
 }

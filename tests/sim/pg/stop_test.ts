@@ -1,66 +1,85 @@
 /**
- * Tests stops that race with the agent's own steps, in the deterministic simulator. The first argument of
- * `createScenarioCluster()` is the seed, times are simulated milliseconds, and `proc` is a node's PostgreSQL process.
- * `stop("keep")` stops an agent without asking it to stop PostgreSQL.
+ * Tests stops that race with the steps of an agent, the part of pgraft that manages a node's PostgreSQL. They run in
+ * the deterministic simulator, so times are simulated milliseconds.
  *
  * @module
  */
-import { assertEquals } from "@std/assert";
+import { assert } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import { appliedSimState } from "./node.ts";
-import { createScenarioCluster } from "./scenario_cluster.ts";
+import { appliedSimState, type SimPgNode } from "./node.ts";
+import { createScenarioCluster, type ScenarioCluster } from "./scenario_cluster.ts";
 import { killServer } from "./server.ts";
 
-Deno.test("an agent that is stopped during an observation does not start PostgreSQL afterwards", async () => {
-  const cluster = await createScenarioCluster(1, { data: 3, witness: false }, null);
-  const standby = present(cluster.standbys()[0], "a standby");
-  const agent = present(standby.agent?.running, "its agent");
+/** Starts a primary and two standbys. */
+function startCluster({ seed }: { seed: number }): Promise<ScenarioCluster> {
+  const trace = null;
+  return createScenarioCluster(seed, { data: 3, witness: false }, trace);
+}
 
-  // The agent begins to inspect the dead server, and would restart it next.
-  killServer(cluster.sim, standby);
-  agent.wake();
-  await cluster.wait(0.05);
+function runsPostgres(node: SimPgNode): boolean {
+  return node.proc !== null;
+}
 
-  const stopped = agent.stop("keep");
+/** Stops a node's agent without asking it to stop PostgreSQL, and gives it three seconds to finish its step. */
+async function stopAgent(cluster: ScenarioCluster, node: SimPgNode): Promise<void> {
+  const stopped = present(node.agent?.running, "a running agent").stop("keep");
   await cluster.wait(3000);
   await stopped;
-  assertEquals(standby.proc === null, true);
+}
+
+Deno.test("an agent that is stopped while it inspects a dead server does not restart it", async () => {
+  const cluster = await startCluster({ seed: 1 });
+  const standby = present(cluster.standbys()[0], "a standby");
+  killServer(cluster.sim, standby);
+  present(standby.agent?.running, "a running agent").wake();
+  // Long enough for the inspection to begin, but not to end.
+  await cluster.wait(0.05);
+
+  await stopAgent(cluster, standby);
+
+  assert(!runsPostgres(standby));
 });
 
 Deno.test("an agent that is stopped during a switchover does not leave the old primary running (R8)", async () => {
   // With this seed, the stop comes before the agent's step that stops PostgreSQL.
-  const cluster = await createScenarioCluster(8, { data: 3, witness: false }, null);
+  const cluster = await startCluster({ seed: 8 });
   const primary = cluster.primary();
   const agent = present(primary.agent, "its agent");
-
   cluster.propose({ type: "switchover", epoch: cluster.openEpoch(), target: null });
-  await cluster.until(
-    "the agent knows of the switchover",
-    () => appliedSimState(cluster.sim, agent).phase.kind === "sealing",
-  );
+  // "sealing" is the phase of a switchover in which the old primary must stop writing.
+  const knowsOfSwitchover = (): boolean => appliedSimState(cluster.sim, agent).phase.kind === "sealing";
+  await cluster.until("the agent knows of the switchover", knowsOfSwitchover);
 
-  const stopped = present(agent.running, "a running agent").stop("keep");
-  await cluster.wait(3000);
-  await stopped;
-  assertEquals(primary.proc === null, true);
+  await stopAgent(cluster, primary);
+
+  assert(!runsPostgres(primary));
 });
 
-Deno.test("an operator's stop is not confirmed while PostgreSQL is about to start", async () => {
-  const cluster = await createScenarioCluster(1, { data: 3, witness: false }, null);
-  const standby = present(cluster.standbys()[0], "a standby");
+/** Asks a node to keep PostgreSQL stopped, as an operator does, and waits until the node reports that it is. */
+async function stopForMaintenance(cluster: ScenarioCluster, { id }: SimPgNode): Promise<void> {
   const { reports } = present(cluster.primary().agent, "the primary's agent");
+  cluster.propose({ type: "maintenance", id, maintenance: true, stopped: true });
+  const isConfirmed = (): boolean => reports.observations().get(id)?.report?.trouble?.kind === "kept_stopped";
+  await cluster.until("the stop is confirmed", isConfirmed, 10_000);
+}
 
+/** Whether PostgreSQL runs on a node at any moment of the next `durationMs`. */
+async function runsPostgresWithin(cluster: ScenarioCluster, node: SimPgNode, durationMs: number): Promise<boolean> {
+  const { world } = cluster.sim;
+  const endMs = world.nowMs + durationMs;
+  await cluster.until("PostgreSQL runs, or the time is up", () => runsPostgres(node) || world.nowMs >= endMs, 10_000);
+  return runsPostgres(node);
+}
+
+Deno.test("an operator's stop is not confirmed while PostgreSQL is about to start", async () => {
+  const cluster = await startCluster({ seed: 1 });
+  const standby = present(cluster.standbys()[0], "a standby");
   // The agent restarts the killed server, whose process takes three seconds to appear.
   standby.spawnDelayMs = 3000;
   killServer(cluster.sim, standby);
-  await cluster.wait(1500);
+  await cluster.wait(standby.spawnDelayMs / 2);
 
-  cluster.propose({ type: "maintenance", id: standby.id, maintenance: true, stopped: true });
-  const isConfirmed = (): boolean => reports.observations().get(standby.id)?.report?.trouble?.kind === "kept_stopped";
-  await cluster.until("the stop is confirmed", isConfirmed, 10_000);
+  await stopForMaintenance(cluster, standby);
 
-  // No postmaster may appear after the confirmation.
-  const endMs = cluster.sim.world.nowMs + standby.spawnDelayMs;
-  await cluster.until("a postmaster appears", () => standby.proc !== null || cluster.sim.world.nowMs >= endMs, 10_000);
-  assertEquals(standby.proc === null, true);
+  assert(!await runsPostgresWithin(cluster, standby, standby.spawnDelayMs));
 });
