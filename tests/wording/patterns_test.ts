@@ -1,6 +1,8 @@
 /**
- * The patterns in tests/wording/patterns match pgraft's messages in slow tests. These tests find outdated patterns
- * without running those.
+ * Slow tests match pgraft's messages with the patterns in tests/wording/patterns. These tests find outdated patterns
+ * without running the slow tests. `assertWording()` compares a text with its snapshot.
+ *
+ * @module
  */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
@@ -15,6 +17,12 @@ const SHIPPED_FOLDERS = ["base", "cli", "deploy", "pg", "raft", "server"];
 const SOURCE_SUFFIXES = [".ts", ".js", ".html", ".sql", ".sh", ".tpl", ".txt", ".yaml"];
 const COMMENT_LINE = /^\s*(?:\/\/|\/?\*).*/gm;
 const STRING_CONCATENATION = /["`] \+\s+["`]/g;
+/** A use of a pattern, such as `BACKUP.nameTaken`. */
+const PATTERN_NAME = /\b[A-Z][A-Z\d_]+\.\w+/g;
+/** An escape such as `\d`, the word "node" of a node's name, or the name of a log field. */
+const NOT_A_WORD = /\\[a-z]|\bnode\b|\w+=/g;
+/** A word and its space. It captures the next word without consuming it, so that pairs overlap. */
+const WORD_PAIR = /\b[a-z]+ (?=([a-z]+)\b)/g;
 
 async function listSources(folders: readonly string[]): Promise<string[]> {
   const lists = folders.flatMap((folder) => SOURCE_SUFFIXES.map((suffix) => listFiles(folder, suffix)));
@@ -40,17 +48,19 @@ async function loadPatterns(): Promise<Map<string, string>> {
   return patterns;
 }
 
-/** Returns each pair of adjacent words, in lower case. Node and field names do not count as words. */
+/** Returns each pair of adjacent words in lower case: "No such file" gives "no such" and "such file". */
 function wordPairs(text: string): string[] {
-  const literal = text.toLowerCase().replaceAll(/\\[a-z]|\bnode\b|\w+=/g, "#");
-  return Array.from(literal.matchAll(/\b[a-z]+ (?=([a-z]+)\b)/g), ([first, second]) => first + second);
+  const words = text.toLowerCase().replaceAll(NOT_A_WORD, "#");
+  return Array.from(words.matchAll(WORD_PAIR), ([first, second]) => first + second);
 }
 
 Deno.test("every wording pattern is used by a test", async () => {
-  const tests = await readCode(await listSources(["tests", ...SHIPPED_FOLDERS]));
-  const used = new Set(tests.match(/\b[A-Z][A-Z\d_]+\.\w+/g));
+  const names = [...(await loadPatterns()).keys()];
+  // Unit tests are next to the shipped code.
+  const code = await readCode(await listSources(["tests", ...SHIPPED_FOLDERS]));
+  const used = new Set(code.match(PATTERN_NAME));
 
-  assertEquals([...(await loadPatterns()).keys()].filter((name) => !used.has(name)), []);
+  assertEquals(names.filter((name) => !used.has(name)), []);
 });
 
 // The snapshot lists the exceptions: words that come from an interpolated value or from another program. A new entry

@@ -14,11 +14,15 @@ const LIST = "docs/internals/database-owners.md";
 /** A call that opens a session in a database other than postgres, or that runs a program in all databases. */
 const LOGIN = new RegExp(
   [
+    // A session with the option `database`.
     /\b(?:open|session|withInspectQuery|queryCatalog|queryNames)(?:<[^(]*>)?\([^;]*?\bdatabase\b/,
+    // The helpers that always take a database.
     /\b(?:inDatabase|inKnownDatabase|queryInDatabase)\(/,
     /\.connect\(superuser, (?!"postgres")/,
     /\.queryAsClient\([^;]*?\bdbname\b/,
+    // PostgreSQL's single-user mode.
     /\brunSingleUser(?:Mode)?\([^;]*?\bdatabase\b/,
+    // The programs that visit every database.
     /"(?:vacuumdb|reindexdb|pg_amcheck|pg_dumpall)", args/,
   ].map(({ source }) => source).join("|"),
 );
@@ -39,8 +43,18 @@ const FORWARDING_FILES = [
 const SCRATCH_FILES = ["server/adopt/member/compatibility.ts"];
 
 /** A shell command that connects to a named database as a superuser. */
-const SUPERUSER_COMMAND =
-  /ctl sql\b.* (?:-d|--dbname)\b|-U postgres\b.* (?!postgres\b|-)\w+$|-U postgres\b.* \w+ \||user=postgres/m;
+const SUPERUSER_COMMAND = new RegExp(
+  [
+    // pgraft's own SQL client.
+    /ctl sql\b.* (?:-d|--dbname)\b/,
+    // A PostgreSQL program with a database as its last argument, at the end of a line or before a pipe.
+    /-U postgres\b.* (?!postgres\b|-)\w+$/,
+    /-U postgres\b.* \w+ \|/,
+    // A connection string.
+    /user=postgres/,
+  ].map(({ source }) => source).join("|"),
+  "m",
+);
 
 /** Blocks that no superuser needs to run in another role's database. An SQL block without a name counts by its page. */
 const UNPRIVILEGED_BLOCKS = [
@@ -67,36 +81,56 @@ function* filesIn(folder: string): Iterable<string> {
   }
 }
 
-/** The code spans in the first column of the list's tables. */
-function listedEntries(kind: RegExp): string[] {
-  const names = read(LIST).matchAll(/^\| `([^`]+)` +\|/gm).map(([, name = ""]) => name);
-  return names.filter((name) => kind.test(name)).toArray().toSorted();
+/** The code spans in the first column of the list's tables. Each is a source file, or a block as "page#name". */
+function listedEntries(): string[] {
+  return Array.from(read(LIST).matchAll(/^\| `([^`]+)` +\|/gm), ([, name = ""]) => name).toSorted();
 }
 
-Deno.test("every file that logs in to a user's database is listed, and tested against the hostile database", () => {
-  const shipped = ["cli", "pg", "server"].flatMap((folder) => [...filesIn(folder)])
-    .filter((path) => /(?<!_test)\.ts$/.test(path));
+/** The shipped files that log in to a user's database. */
+function findLoginFiles(): string[] {
   const exempt = [...FORWARDING_FILES, ...SCRATCH_FILES];
-  const testSource = read("tests/postgres/hostile_sessions_test.ts");
+  const shipped = ["cli", "pg", "server"].flatMap((folder) => [...filesIn(folder)])
+    .filter((path) => path.endsWith(".ts") && !path.endsWith("_test.ts"));
+  return shipped.filter((path) => LOGIN.test(read(path)) && !exempt.includes(path)).toSorted();
+}
 
-  const found = shipped.filter((path) => LOGIN.test(read(path)) && !exempt.includes(path));
-
-  assertEquals(found.toSorted(), listedEntries(/\.ts$/), `See ${LIST}`);
-  assertEquals(found.filter((path) => !testSource.includes(`"${path}":`)), []);
-});
-
-Deno.test("every documentation block that a superuser runs in a user's database is listed and tested", () => {
-  const pages = ["README.md", ...filesIn("docs")].filter((path) => path.endsWith(".md"));
+/** The documentation's blocks that a superuser runs in a user's database, as "page#name". */
+function findSuperuserBlocks(): string[] {
   const exempt = [...UNPRIVILEGED_BLOCKS, ...LIMITATION_BLOCKS];
-  const testSource = read("tests/postgres/hostile_guides_test.ts") + read("tests/postgres/hostile_migration_test.ts");
-
-  const found = pages.flatMap((page) =>
+  const pages = ["README.md", ...filesIn("docs")].filter((path) => path.endsWith(".md"));
+  const blocks = pages.flatMap((page) =>
     docBlocks(page)
       .filter(({ language, text }) => language === "sql" || (language === "sh" && SUPERUSER_COMMAND.test(text)))
       .map(({ name }) => `${page}#${name}`)
-      .filter((block) => !exempt.includes(block))
   );
+  return blocks.filter((block) => !exempt.includes(block)).toSorted();
+}
 
-  assertEquals(found.toSorted(), listedEntries(/\.md#/), `See ${LIST}`);
-  assertEquals(found.filter((block) => !testSource.includes(`docBlock("${block}"`)), []);
+Deno.test("the list has exactly the files that log in to a user's database", () => {
+  const listedFiles = listedEntries().filter((entry) => entry.endsWith(".ts"));
+
+  assertEquals(findLoginFiles(), listedFiles, `See ${LIST}`);
+});
+
+Deno.test("every file that logs in to a user's database is tested against a hostile owner", () => {
+  // That test has a table of cases, whose keys are the files' paths.
+  const testSource = read("tests/postgres/hostile_sessions_test.ts");
+
+  const untested = findLoginFiles().filter((path) => !testSource.includes(`"${path}":`));
+
+  assertEquals(untested, []);
+});
+
+Deno.test("the list has exactly the documentation blocks that a superuser runs in a user's database", () => {
+  const listedBlocks = listedEntries().filter((entry) => entry.includes(".md#"));
+
+  assertEquals(findSuperuserBlocks(), listedBlocks, `See ${LIST}`);
+});
+
+Deno.test("every block that a superuser runs in a user's database is tested against a hostile owner", () => {
+  const testSource = read("tests/postgres/hostile_guides_test.ts") + read("tests/postgres/hostile_migration_test.ts");
+
+  const untested = findSuperuserBlocks().filter((block) => !testSource.includes(`docBlock("${block}"`));
+
+  assertEquals(untested, []);
 });

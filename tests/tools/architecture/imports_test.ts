@@ -42,6 +42,7 @@ function findCycles(graph: Graph): string[] {
   return cycles;
 }
 
+/** What each file imports. */
 const FILES: Graph = new Map(
   globSync(SOURCES, { cwd: REPOSITORY_ROOT }).sort().map((path) => [path, importsOf(path, read(path))]),
 );
@@ -63,6 +64,20 @@ function allowedImports(folder: string): string[] {
   return list.split(/[\s,*]+/);
 }
 
+/** The folders that a folder imports although its `mod.ts` does not allow them. */
+function forbiddenImports(folder: string): string[] {
+  const allowed = allowedImports(folder);
+  // An entry includes its subfolders, unless it is a parent: siblings must be listed.
+  const trees = allowed.filter((entry) => !folder.startsWith(`${entry}/`));
+  const isAllowed = (other: string) => allowed.includes(other) || trees.some((tree) => other.startsWith(`${tree}/`));
+  return importedFolders(folder).filter((other) => !isAllowed(other));
+}
+
+function exportedTypesOf(path: string): { name: string; path: string }[] {
+  const declarations = read(path).matchAll(/^export (?:interface|type|class) (\w+)/gm);
+  return Array.from(declarations, ([, name = ""]) => ({ name, path }));
+}
+
 Deno.test("findCycles() finds a cycle, even through a type import", () => {
   const graph = new Map([
     ["a.ts", importsOf("a.ts", `import "./b.ts";`)],
@@ -79,27 +94,23 @@ Deno.test("there is no import cycle between files", () => {
 });
 
 Deno.test("there is no import cycle between shipped folders", () => {
-  assertEquals(findCycles(new Map(FOLDERS.keys().map((folder) => [folder, importedFolders(folder)]))), []);
+  const graph = new Map(FOLDERS.keys().map((folder) => [folder, importedFolders(folder)]));
+
+  assertEquals(findCycles(graph), []);
 });
 
 Deno.test("a folder imports only what its mod.ts allows", () => {
-  const violations = [...FOLDERS.keys()].flatMap((folder) => {
-    const allowed = allowedImports(folder);
-    // An entry includes its subfolders, unless it is a parent: siblings must be listed.
-    const trees = allowed.filter((entry) => !folder.startsWith(`${entry}/`));
-    return importedFolders(folder)
-      .filter((other) => !allowed.includes(other) && !trees.some((tree) => other.startsWith(`${tree}/`)))
-      .map((other) => `${folder} -> ${other}`);
-  });
+  const violations = [...FOLDERS.keys()].flatMap((folder) =>
+    forbiddenImports(folder).map((other) => `${folder} -> ${other}`)
+  );
 
   assertEquals(violations, []);
 });
 
 Deno.test("no two exported types of the shipped code share a name", () => {
-  const declarations = [...FOLDERS.values()].flat().flatMap((path) =>
-    Array.from(read(path).matchAll(/^export (?:interface|type|class) (\w+)/gm), ([, name]) => ({ name, path }))
-  );
-  const shared = Map.groupBy(declarations, ({ name }) => name).values().filter((group) => group.length > 1);
+  const types = [...FOLDERS.values()].flat().flatMap(exportedTypesOf);
 
-  assertEquals([...shared], []);
+  const namesakes = [...Map.groupBy(types, ({ name }) => name).values()].filter((group) => group.length > 1);
+
+  assertEquals(namesakes, []);
 });

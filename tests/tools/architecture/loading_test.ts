@@ -28,21 +28,31 @@ const ON_DEMAND = [
   "server/router/router.ts",
 ];
 
-Deno.test("a node loads the router and backups only when they are configured", async () => {
-  const info = new Deno.Command(Deno.execPath(), { args: ["info", "--json", "server/run.ts"], cwd: REPOSITORY_ROOT });
-  const { roots, modules } = v.parse(GRAPH, JSON.parse(new TextDecoder().decode((await info.output()).stdout)));
+/** The URLs of all modules that a file imports statically, directly or through others. */
+async function staticImportsOf(path: string): Promise<Set<string>> {
+  const info = new Deno.Command(Deno.execPath(), { args: ["info", "--json", path], cwd: REPOSITORY_ROOT });
+  const { stdout } = await info.output();
+  const { roots, modules } = v.parse(GRAPH, JSON.parse(new TextDecoder().decode(stdout)));
 
-  // Follow the static imports. A Set's iterator also visits the entries that are added meanwhile.
-  const loaded = new Set(roots);
-  for (const url of loaded) {
-    for (const { code, isDynamic } of modules.find(({ specifier }) => specifier === url)?.dependencies ?? []) {
-      if (code?.specifier && !isDynamic) loaded.add(code.specifier);
+  // A Set's iterator also visits the entries that are added meanwhile.
+  const urls = new Set(roots);
+  for (const url of urls) {
+    const dependencies = modules.find(({ specifier }) => specifier === url)?.dependencies ?? [];
+    for (const { code, isDynamic } of dependencies) {
+      if (code?.specifier && !isDynamic) urls.add(code.specifier);
     }
   }
+  return urls;
+}
 
-  // The walk does reach the features.
-  assert([...loaded].some((url) => url.endsWith("/server/backup/api/routes.ts")));
-  // realPathSync() throws if a listed file has moved.
-  const urls = ON_DEMAND.map((path) => pathToFileURL(Deno.realPathSync(join(REPOSITORY_ROOT, path))).href);
-  assertEquals(urls.filter((url) => loaded.has(url)), []);
+/** Throws if the file has moved, so that a stale path cannot pass. */
+function urlOf(path: string): string {
+  return pathToFileURL(Deno.realPathSync(join(REPOSITORY_ROOT, path))).href;
+}
+
+Deno.test("a node does not load the modules of optional features at its start", async () => {
+  const loaded = await staticImportsOf("server/run.ts");
+
+  assert(loaded.has(urlOf("server/backup/api/routes.ts")), "the search has not reached the features");
+  assertEquals(ON_DEMAND.filter((path) => loaded.has(urlOf(path))), []);
 });

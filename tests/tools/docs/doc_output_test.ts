@@ -1,23 +1,55 @@
+/**
+ * When a test runs a code block of the documentation, its output is saved in a file for that block. `trackDocBlock()`
+ * registers a block's text under "page#name", and `saveDocOutput()` looks for such texts in a shell's arguments.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { saveDocOutput, trackDocBlock } from "../../kits/doc_output.ts";
 
-Deno.test("saveDocOutput() appends each run of a tracked block, and ignores other scripts", async () => {
-  await using stack = new AsyncDisposableStack();
-  const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
-  const page = "docs/start/example.md";
-  trackDocBlock(`${page}#greet`, "greet one\n");
-  trackDocBlock(`${page}#greet`, "greet two\n");
+const PAGE = "docs/start/example.md";
+const BLOCK = `${PAGE}#greet`;
+const BLOCK_FILE = "start/example/greet.txt";
 
-  // The arguments are a shell's command line, its exit code and its output.
-  await saveDocOutput(["-c", "cd /; greet one"], 1, "refused", directory);
-  await saveDocOutput(["-c", "unrelated"], 0, "ignored", directory);
-  await saveDocOutput(["-c", "greet two"], 0, "hello", directory);
+interface Run {
+  readonly script: string;
+  readonly exitCode: number;
+  readonly output: string;
+}
 
-  const saved = await Deno.readTextFile(join(directory, "start/example/greet.txt"));
-  // Each run begins with a header line.
-  assertEquals(saved.split(/^=== .*\n/m).slice(1), [
-    "cd /; greet one\n--- exit code 1\nrefused\n",
-    "greet two\n--- exit code 0\nhello\n",
+/** Saves runs in a new directory, and returns the entries of the block's file without their header lines. */
+async function saveRuns(runs: readonly Run[]): Promise<string[]> {
+  const directory = await Deno.makeTempDir();
+  try {
+    for (const { script, exitCode, output } of runs) await saveDocOutput(["-c", script], exitCode, output, directory);
+    const saved = await Deno.readTextFile(join(directory, BLOCK_FILE));
+    const [_beforeFirstHeader, ...entries] = saved.split(/^=== .*\n/m);
+    return entries;
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+}
+
+Deno.test("saveDocOutput() appends each run that contains one of a block's texts", async () => {
+  trackDocBlock(BLOCK, "greet one\n");
+  trackDocBlock(BLOCK, "greet two\n");
+
+  const entries = await saveRuns([
+    { script: "cd /; greet one", exitCode: 1, output: "refused" },
+    { script: "greet two", exitCode: 0, output: "hello" },
   ]);
+
+  assertEquals(entries, ["cd /; greet one\n--- exit code 1\nrefused\n", "greet two\n--- exit code 0\nhello\n"]);
+});
+
+Deno.test("saveDocOutput() ignores a script that contains no block", async () => {
+  trackDocBlock(BLOCK, "greet two\n");
+
+  const entries = await saveRuns([
+    { script: "unrelated", exitCode: 0, output: "ignored" },
+    { script: "greet two", exitCode: 0, output: "hello" },
+  ]);
+
+  assertEquals(entries, ["greet two\n--- exit code 0\nhello\n"]);
 });

@@ -18,16 +18,24 @@ const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROO
 
 const PAGES = ["README.md", ...find("docs/**/*.md")];
 const SHELLS = ["sh", "bash", "shell", "console"];
+const COMMENT_LINE = /^ *(?:\/\/|\/?\*).*/gm;
+/** Captures the path of a relative import or export. */
+const RELATIVE_IMPORT = /^(?:import |export |\} ).*?from "(\.[^"]*\.ts)";$/gm;
+/** Captures the page and the name of a quoted "page#name". */
+const BLOCK_REFERENCE = /"((?:docs\/[\w/-]+|README)\.md)#([\w-]+)"/g;
+/** Captures the arguments of pgraft, up to a shell operator, a comment or an ellipsis. */
+const PGRAFT_COMMAND = /^ *(?:sudo )?pgraft\s+([a-z-][^|<>&;#…]*)/;
+const QUOTED_OR_SUBSTITUTED = /'[^']*'|"[^"]*"|\$\([^)]*\)?/g;
 const TESTS = testSources().join("\n");
 
-/** The code of all tests and of the helpers that they import, without comments. A helper that none imports runs nothing. */
+/** The code of all tests and the helpers they import, without comments. A helper that none imports runs nothing. */
 function testSources(): string[] {
   const paths = new Set(find("{base,cli,deploy,pg,raft,server,tests}/**/*_{test,long}.ts"));
   const sources: string[] = [];
   for (const path of paths) {
-    const text = read(path).replace(/^ *(?:\/\/|\/?\*).*/gm, "");
+    const text = read(path).replace(COMMENT_LINE, "");
     sources.push(text);
-    for (const [, target = ""] of text.matchAll(/^(?:import |export |\} ).*?from "(\.[^"]*\.ts)";$/gm)) {
+    for (const [, target = ""] of text.matchAll(RELATIVE_IMPORT)) {
       const imported = join(dirname(path), target);
       if (imported.startsWith("tests/")) paths.add(imported);
     }
@@ -35,71 +43,98 @@ function testSources(): string[] {
   return sources;
 }
 
-/** Reports a page's shell blocks that have no name, a duplicate name, or no test. */
-function blockProblems(page: string): string[] {
-  const names = docBlocks(page).filter(({ language }) => SHELLS.includes(language)).map(({ name }) => name);
-  const named = names.filter((name) => name !== "");
-  // The API's examples are recorded from real calls.
+/** The names of a page's shell blocks. An unnamed block has the name "". */
+function shellBlockNames(page: string): string[] {
+  return docBlocks(page).filter(({ language }) => SHELLS.includes(language)).map(({ name }) => name);
+}
+
+/** Every named shell block, as "page#name". */
+const NAMED_BLOCKS = PAGES.flatMap((page) =>
+  shellBlockNames(page).filter((name) => name !== "").map((name) => `${page}#${name}`)
+);
+
+function hasUnnamedBlock(page: string): boolean {
+  // The API's examples need no name, because they are recorded from real calls.
   const recorded = page === "docs/reference/http-api.md" ? parseApiExamples(read(page)).length : 0;
-  const unnamed = names.length - named.length - recorded;
-  return [
-    ...unnamed > 0 ? [`${page}: blocks without a name: ${unnamed}`] : [],
-    ...named.flatMap((name, index) => {
-      const reference = `${page}#${name}`;
-      if (named.indexOf(name) < index) return [`${reference}: the name is taken`];
-      return TESTS.includes(`"${reference}"`) ? [] : [`${reference}: no test`];
-    }),
-  ];
+  return shellBlockNames(page).filter((name) => name === "").length > recorded;
 }
 
-/** Checks the code spans that start with `pgraft`, and such commands in shell blocks. */
-function usageProblems(markdown: string): string[] {
-  // Splitting at fences or backticks leaves the code at the odd indexes.
-  const parts = markdown.split(/^ *```/m);
-  const spans = parts.filter((_, index) => index % 2 === 0).join("").split("`").filter((_, index) => index % 2 === 1);
-  const lines = parts.filter((part) => /^sh\b/.test(part)).join("").replaceAll("\\\n", "").split("\n");
-  return [...spans, ...lines].flatMap((text) => {
-    const command = /^ *(?:sudo )?pgraft\s+([a-z-][^|<>&;#…]*)/.exec(text)?.[1];
-    if (command === undefined) return [];
-    const args = command.replaceAll(/'[^']*'|"[^"]*"|\$\([^)]*\)?/g, "TEXT").match(/[^\s[\]]+/g);
-    const problem = findUnknownUsage(args ?? []);
-    return problem === null ? [] : [`${text}: ${problem}`];
-  });
-}
+Deno.test("every shell block of the documentation has a name", () => {
+  assertEquals(PAGES.filter(hasUnnamedBlock), []);
+});
 
-Deno.test("every shell block of the documentation has a name, and a test that refers to it", () => {
-  assertEquals(PAGES.flatMap(blockProblems), []);
+Deno.test("no two shell blocks of a page share a name", () => {
+  const repeated = NAMED_BLOCKS.filter((block, index) => NAMED_BLOCKS.indexOf(block) < index);
+
+  assertEquals(repeated, []);
+});
+
+Deno.test("a test refers to every named shell block", () => {
+  const untested = NAMED_BLOCKS.filter((block) => !TESTS.includes(`"${block}"`));
+
+  assertEquals(untested, []);
 });
 
 Deno.test("every documentation block that a test refers to exists", () => {
-  const references = [...TESTS.matchAll(/"((?:docs\/[\w/-]+|README)\.md)#([\w-]+)"/g)];
-  const missing = references.filter(([, page = "", name]) =>
+  const references = Array.from(TESTS.matchAll(BLOCK_REFERENCE), ([, page = "", name]) => ({ page, name }));
+
+  const missing = references.filter(({ page, name }) =>
     !PAGES.includes(page) || !docBlocks(page).some((block) => block.name === name)
   );
 
-  assertEquals(missing.map(([reference]) => reference), []);
+  assertEquals(missing, []);
 });
 
-Deno.test("the backup guide's test runs every shell block of the backup pages", () => {
+Deno.test("the backup guide's test runs every shell block of the backup pages that it can", () => {
   const guideTest = read("tests/cluster/backup/guide.ts");
-  const pages = ["operate/backups", "runbooks/point-in-time-recovery"];
-  const uncovered = pages.map((page) => `docs/${page}.md`).flatMap((page) =>
-    docBlocks(page).filter(({ language, name }) =>
-      SHELLS.includes(language) && !guideTest.includes(`docBlock("${page}#${name}"`)
-    )
+  const pages = ["docs/operate/backups.md", "docs/runbooks/point-in-time-recovery.md"];
+
+  const notRun = pages.flatMap((page) =>
+    shellBlockNames(page).filter((name) => !guideTest.includes(`docBlock("${page}#${name}"`))
   );
 
-  // The exceptions: read-only needs a second cluster, the router's blocks need systemd, and the test of Docker Compose
-  // adds restore-compose itself.
-  const routerBlocks = ["router-token", "router-restart", "router-revoke"];
-  assertEquals(uncovered.map(({ name }) => name), ["read-only", ...routerBlocks, "restore-compose"]);
+  assertEquals(notRun, [
+    // This needs a second cluster.
+    "read-only",
+    // These need systemd.
+    "router-token",
+    "router-restart",
+    "router-revoke",
+    // The test of Docker Compose runs this one.
+    "restore-compose",
+  ]);
 });
 
+/** A page's code spans, and the lines of its `sh` blocks. */
+function codeOf(markdown: string): string[] {
+  // Splitting at fences or backticks leaves the code at the odd indexes.
+  const parts = markdown.split(/^ *```/m);
+  const prose = parts.filter((_, index) => index % 2 === 0).join("");
+  const spans = prose.split("`").filter((_, index) => index % 2 === 1);
+  const scripts = parts.filter((part) => /^sh\b/.test(part)).join("");
+  return [...spans, ...scripts.replaceAll("\\\n", "").split("\n")];
+}
+
+/** Reports each pgraft command on a page that has an unknown subcommand or flag. */
+function usageProblems(page: string): string[] {
+  return codeOf(read(page)).flatMap((code) => {
+    const command = PGRAFT_COMMAND.exec(code)?.[1];
+    if (command === undefined) return [];
+    // Brackets only mark an argument as optional.
+    const args = command.replaceAll(QUOTED_OR_SUBSTITUTED, "TEXT").match(/[^\s[\]]+/g);
+    const problem = findUnknownUsage(args ?? []);
+    return problem === null ? [] : [`${page}: ${code}: ${problem}`];
+  });
+}
+
 Deno.test("every pgraft command and flag that the documentation names exists", () => {
-  const problems = PAGES.flatMap((page) => usageProblems(read(page)).map((problem) => `${page}: ${problem}`));
-  assertEquals(problems, []);
+  assertEquals(PAGES.flatMap(usageProblems), []);
 });
 
 Deno.test("docs/reference/cli.md shows the current help (deno task docs ctl writes it)", () => {
-  assertEquals(read("docs/reference/cli.md"), withCtlReference(read("docs/reference/cli.md")));
+  const page = read("docs/reference/cli.md");
+
+  const regenerated = withCtlReference(page);
+
+  assertEquals(page, regenerated);
 });

@@ -1,3 +1,9 @@
+/**
+ * Runs the examples of the Raft library. counter.ts ends by printing each node's replicated count, which must be 15.
+ * distributed.ts writes while two leaders fail, and then prints how many writes were lost and whether the nodes agree.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runTool } from "../../kits/programs.ts";
@@ -16,38 +22,51 @@ async function runExample(...args: string[]): Promise<string> {
   return decoder.decode(stdout);
 }
 
-Deno.test("docs/examples/counter.ts reaches the same count on one node and on three", async () => {
-  assertMatch(await runExample("docs/examples/counter.ts"), /: 15\n$/);
+function assertLostNothing(output: string): void {
+  assertMatch(output, / 0 lost/);
+  assertMatch(output, /\nConsistent\.\n$/);
+}
 
-  const three = await runExample("docs/examples/counter.ts", "--nodes", "3");
-  assertMatch(three, /: 15, 15, 15\n$/);
+Deno.test("docs/examples/counter.ts counts on one node", async () => {
+  const output = await runExample("docs/examples/counter.ts");
+
+  assertMatch(output, /: 15\n$/);
 });
 
-Deno.test("docs/examples/distributed.ts loses no write when two leaders fail, with logs in memory", async () => {
-  const text = await runExample("docs/examples/distributed.ts");
+Deno.test("docs/examples/counter.ts reaches the same count on each of three nodes", async () => {
+  const output = await runExample("docs/examples/counter.ts", "--nodes", "3");
 
-  assertMatch(text, / 0 lost/);
-  assertMatch(text, /\nConsistent\.\n$/);
+  assertMatch(output, /: 15, 15, 15\n$/);
 });
 
-Deno.test("docs/examples/distributed.ts loses no write with logs in files, also on a second run", async () => {
+Deno.test("docs/examples/distributed.ts loses no write with logs in memory", async () => {
+  const output = await runExample("docs/examples/distributed.ts");
+
+  assertLostNothing(output);
+});
+
+Deno.test("docs/examples/distributed.ts loses no write with logs in files", async (t) => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-test-" });
+  const run = () => runExample("docs/examples/distributed.ts", "--files", directory);
+
   try {
-    for (let run = 0; run < 2; run++) {
-      const args = ["docs/examples/distributed.ts", "--files", directory];
-      assertMatch(await runExample(...args), / 0 lost[^]*\nConsistent\.\n$/);
-    }
+    await t.step("in an empty directory", async () => assertLostNothing(await run()));
+    await t.step("in the directory of an earlier run", async () => assertLostNothing(await run()));
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
 });
 
-Deno.test("the first example of the Raft library's reference increments its counter", async () => {
-  const command = ["env", "NO_COLOR=1", Deno.execPath(), "eval", docBlock("docs/reference/raft-library.md#raft")];
-  assertEquals(await runTool(command, { cwd: REPOSITORY_ROOT }), "5");
+Deno.test("the first example of the Raft library's reference prints its counter's value of 5", async () => {
+  const example = docBlock("docs/reference/raft-library.md#raft");
+
+  const output = await runTool(["env", "NO_COLOR=1", Deno.execPath(), "eval", example], { cwd: REPOSITORY_ROOT });
+
+  assertEquals(output, "5");
 });
 
 Deno.test("the README and the quick start repeat the commands that the installation tests run", () => {
+  // Each untested copy of a code block, as "page#name", and the tested block that it must equal.
   const originals = {
     "README.md#install": "docs/start/quick-start.md#install",
     "README.md#first": "docs/start/quick-start.md#first",

@@ -1,3 +1,8 @@
+/**
+ * Checks the links in the repository's Markdown files, and the references to them in shipped files.
+ *
+ * @module
+ */
 import { assertEquals, assertGreater } from "@std/assert";
 import { existsSync, globSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -16,14 +21,17 @@ const PAGE_REFERENCE = /\b(docs\/[\w/-]+\.md)(?:#([\w-]+))?/g;
 /** A section that a message names by its title. The quotes may be escaped. */
 const SECTION_REFERENCE = /"([^"\\\n]+)\\?" in (docs\/[\w/-]+\.md)/g;
 
+function read(path: string): string {
+  return Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
+}
+
+/** The path and text of each Markdown file below a folder. */
 function* readPages(folder: string): Generator<[string, string]> {
   for (const { name, isDirectory } of Deno.readDirSync(join(REPOSITORY_ROOT, folder))) {
     if (SKIPPED.test(name)) continue;
     const path = join(folder, name);
     if (isDirectory) yield* readPages(path);
-    else if (name.endsWith(".md")) {
-      yield [path, Deno.readTextFileSync(join(REPOSITORY_ROOT, path))];
-    }
+    else if (name.endsWith(".md")) yield [path, read(path)];
   }
 }
 
@@ -43,17 +51,20 @@ function anchorsOf(page: string): Set<string> {
   return anchors;
 }
 
+/** The targets of a page's links, except for URLs and for what only looks like a link in a code block. */
+function relativeTargetsOf(page: string): string[] {
+  const targets = page.replace(CODE_BLOCK, "").match(TARGET) ?? [];
+  return targets.filter((target) => !URL.canParse(target));
+}
+
 function brokenLinks(pages: ReadonlyMap<string, string>): string[] {
   const resolves = (from: string, target: string): boolean => {
-    if (URL.canParse(target)) return true;
     const [file, anchor] = target.split("#");
     const path = file ? join(dirname(from), file) : from;
     return anchor ? anchorsOf(pages.get(path) ?? "").has(anchor) : existsSync(join(REPOSITORY_ROOT, path));
   };
   return [...pages].flatMap(([path, page]) =>
-    [...page.replace(CODE_BLOCK, "").matchAll(TARGET)].filter(([target]) => !resolves(path, target)).map(([target]) =>
-      `${path}: ${target}`
-    )
+    relativeTargetsOf(page).filter((target) => !resolves(path, target)).map((target) => `${path}: ${target}`)
   );
 }
 
@@ -64,26 +75,31 @@ Deno.test("every relative link and anchor in the Markdown files resolves", () =>
   assertEquals(brokenLinks(pages), []);
 });
 
-Deno.test("every page and section named in shipped code, deployment files and alerts exists", () => {
-  const anchors = new Map([...readPages("docs")].map(([path, page]) => [path, anchorsOf(page)]));
+/** The shipped code, deployment files and alerts. Tests are left out: there, the part after "#" names a code block. */
+function shippedFiles(): string[] {
   const patterns = ["{base,cli,deploy,pg,raft,server}/**", "{main.ts,Dockerfile,*.yaml}"];
-  // In a test, the part after "#" names a code block.
-  const files = globSync(patterns, { cwd: REPOSITORY_ROOT }).filter((path) =>
+  return globSync(patterns, { cwd: REPOSITORY_ROOT }).filter((path) =>
     !path.endsWith("_test.ts") && statSync(join(REPOSITORY_ROOT, path)).isFile()
   );
-  const references = files.flatMap((path) => {
-    const text = Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
-    return [
-      ...text.matchAll(PAGE_REFERENCE).map(([, page = "", anchor]) => ({ path, page, anchor })),
-      ...text.matchAll(SECTION_REFERENCE).map(([, title = "", page = ""]) => ({ path, page, anchor: slugOf(title) })),
-    ];
-  });
+}
+
+/** The pages and sections of the documentation that a file names. */
+function referencesIn(path: string): { path: string; page: string; anchor: string | undefined }[] {
+  const text = read(path);
+  return [
+    ...text.matchAll(PAGE_REFERENCE).map(([, page = "", anchor]) => ({ path, page, anchor })),
+    ...text.matchAll(SECTION_REFERENCE).map(([, title = "", page = ""]) => ({ path, page, anchor: slugOf(title) })),
+  ];
+}
+
+Deno.test("every page and section that a shipped file names exists", () => {
+  const anchors = new Map(readPages("docs").map(([path, page]) => [path, anchorsOf(page)]));
+  const references = shippedFiles().flatMap(referencesIn);
+
+  const broken = references.filter(({ page, anchor }) => anchor ? !anchors.get(page)?.has(anchor) : !anchors.has(page));
 
   assertGreater(references.length, 10);
-  assertEquals(
-    references.filter(({ page, anchor }) => anchor ? !anchors.get(page)?.has(anchor) : !anchors.has(page)),
-    [],
-  );
+  assertEquals(broken, []);
 });
 
 /** Finds the links that show the name of one file, and lead to another. */
@@ -94,34 +110,45 @@ function misnamedLinks(path: string, page: string): string[] {
   }).map(([link]) => `${path}: ${link}`);
 }
 
-Deno.test("a link that shows another file's name is found", () => {
-  const right = ["[a.ts](../pg/a.ts)", "[`pg/a.ts`](../pg/a.ts#L1)", "[b.md](b.md)", "[the code](../pg/a.ts)"];
-  const wrong = ["[b.ts](../pg/a.ts)", "[`a.ts`](../pg/data.ts)", "[raft/a.ts](../pg/a.ts)", "[a.yaml](b.md#c)"];
-  assertEquals(
-    misnamedLinks("docs/a.md", [...right, ...wrong].join(" ")),
-    wrong.map((link) => `docs/a.md: ${link}`),
-  );
+Deno.test("misnamedLinks() accepts a link whose text is the end of its target, or no file name", () => {
+  const links = ["[a.ts](../pg/a.ts)", "[`pg/a.ts`](../pg/a.ts#L1)", "[b.md](b.md)", "[the code](../pg/a.ts)"];
+
+  assertEquals(misnamedLinks("docs/a.md", links.join(" ")), []);
+});
+
+Deno.test("misnamedLinks() finds a link whose text names another file or folder", () => {
+  const links = ["[b.ts](../pg/a.ts)", "[`a.ts`](../pg/data.ts)", "[raft/a.ts](../pg/a.ts)", "[a.yaml](b.md#c)"];
+
+  const found = misnamedLinks("docs/a.md", links.join(" "));
+
+  assertEquals(found, links.map((link) => `docs/a.md: ${link}`));
 });
 
 Deno.test("a link whose text is a file's name leads to that file", () => {
-  assertEquals([...readPages(".")].flatMap(([path, page]) => misnamedLinks(path, page)), []);
+  const misnamed = [...readPages(".")].flatMap(([path, page]) => misnamedLinks(path, page));
+
+  assertEquals(misnamed, []);
 });
 
+/** The other files that a page links to, as paths from the root of the repository. */
 function linkedFiles(path: string): string[] {
-  const page = Deno.readTextFileSync(join(REPOSITORY_ROOT, path)).replace(CODE_BLOCK, "");
-  const files = [...page.matchAll(TARGET)].map(([target]) => target.replace(/#.*/, ""));
-  return files.filter((file) => file !== "" && !URL.canParse(file)).map((file) => join(dirname(path), file));
+  const files = relativeTargetsOf(read(path)).map((target) => target.replace(/#.*/, ""));
+  return files.filter((file) => file !== "").map((file) => join(dirname(path), file));
 }
 
 Deno.test("docs/README.md leads to every page", () => {
+  const pages = [...readPages("docs")].map(([path]) => path);
   const listed = ["docs/README.md", ...linkedFiles("docs/README.md")];
-  assertEquals([...readPages("docs")].map(([path]) => path).filter((path) => !listed.includes(path)), []);
+
+  assertEquals(pages.filter((path) => !listed.includes(path)), []);
 });
 
 Deno.test("the Debian package has what its guides link to, except source code", () => {
-  const shipped = packagedDocuments();
-  const missing = shipped.filter((path) => path.endsWith(".md")).flatMap(linkedFiles).filter((file) =>
-    !SOURCE_CODE.test(file) && !shipped.some((path) => path === file || path.startsWith(`${file}/`))
-  );
+  const packaged = packagedDocuments();
+  const isPackaged = (target: string) => packaged.some((path) => path === target || path.startsWith(`${target}/`));
+  const targets = packaged.filter((path) => path.endsWith(".md")).flatMap(linkedFiles);
+
+  const missing = targets.filter((target) => !SOURCE_CODE.test(target) && !isPackaged(target));
+
   assertEquals(missing, []);
 });

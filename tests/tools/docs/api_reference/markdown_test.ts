@@ -1,3 +1,8 @@
+/**
+ * Checks the generated part of docs/reference/http-api.md, which shows a recorded request and response for each route.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
 import type { JsonSchema } from "../../../../server/platform/http/contract.ts";
 import { jsonSchemaOf } from "../../../../server/platform/http/openapi.ts";
@@ -29,20 +34,26 @@ Deno.test("docs/reference/http-api.md has an example for every route", () => {
   );
 });
 
-Deno.test("each response in docs/reference/http-api.md fits its schema and has no undescribed field", () => {
-  const violations = EXAMPLES.flatMap(({ method, path, response }) => {
-    const [spec] = Object.values(routeOfRequest(method, path)?.answers ?? {});
-    assert(spec, `${method} ${path} has no described response`);
-    return spec.schema
-      ? schemaViolations(strictSchema(jsonSchemaOf(spec.schema)), JSON.parse(response), `${method} ${path}`)
-      : [];
-  });
+/** How an example's response differs from the schema of its route's first described response. */
+function violationsOf({ method, path, response }: (typeof EXAMPLES)[number]): string[] {
+  const request = `${method} ${path}`;
+  const [described] = Object.values(routeOfRequest(method, path)?.answers ?? {});
+  assert(described, `${request} has no described response`);
+  if (!described.schema) return [];
+  return schemaViolations(strictSchema(jsonSchemaOf(described.schema)), JSON.parse(response), request);
+}
 
-  assertEquals(violations, []);
+Deno.test("each response in docs/reference/http-api.md fits its schema exactly", () => {
+  assertEquals(EXAMPLES.flatMap(violationsOf), []);
 });
 
-Deno.test("docs/reference/http-api.md shows the current permissions and fields", () => {
-  const sections = (text: string): string[] => text.replaceAll(/\s+/g, " ").trim().split("### ");
+/** Splits a page at its headings, for a readable diff. White space is collapsed, since `deno fmt` rewraps the page. */
+function sectionsOf(text: string): string[] {
+  return text.replaceAll(/\s+/g, " ").trim().split("### ");
+}
 
-  assertEquals(sections(REFERENCE), sections(formatApiReference(EXAMPLES)), "run deno task docs api");
+Deno.test("docs/reference/http-api.md is what the current routes generate", () => {
+  const generated = formatApiReference(EXAMPLES);
+
+  assertEquals(sectionsOf(REFERENCE), sectionsOf(generated), "run deno task docs api");
 });

@@ -1,5 +1,9 @@
 /**
- * Compares the log messages in the shipped source with docs/reference/messages.md, which quotes and explains each.
+ * Compares the messages in the shipped source with docs/reference/messages.md, which quotes and explains each.
+ *
+ * A code is the snake_case name of a log event. `findSourceTexts()` returns a file's strings (`all`), the codes and
+ * texts that an operator may see as a warning or error (`reported`), and the expressions that stand for such a text if
+ * it is not a literal (`indirect`).
  *
  * @module
  */
@@ -46,39 +50,51 @@ function listSources(folders: readonly string[]): string[] {
   ).filter((path) => path.endsWith(".ts") && !path.includes("node_modules"));
 }
 
-const files = listSources(FOLDERS).filter((path) => !path.endsWith("_test.ts")).map((path) => ({
-  path,
-  ...findSourceTexts(read(path)),
-}));
+const FILES = listSources(FOLDERS)
+  .filter((path) => !path.endsWith("_test.ts"))
+  .map((path) => ({ path, ...findSourceTexts(read(path)) }));
+const QUOTES = quotesOf(read("docs/reference/messages.md"));
+/** The code in a test's pattern for a log line, which follows "code=". */
+const MATCHED_CODE = /(?<=(?<![\w-])code=)[a-z]+_\w+/g;
 
 Deno.test("log codes and field names are in snake_case", () => {
-  const names = files.flatMap(({ logCodes, logFields }) => [...logCodes, ...logFields]);
+  const names = FILES.flatMap(({ logCodes, logFields }) => [...logCodes, ...logFields]);
+
   assertEquals(names.filter((name) => !isCode(name)), []);
 });
 
 // Otherwise, an assertion that an event is absent would still pass after its code was renamed.
 Deno.test("every log code that a test matches exists", () => {
-  const codes = new Set(files.flatMap(({ logCodes }) => logCodes));
-  const matched = listSources(["tests"]).flatMap((path) => read(path).match(/(?<=(?<![\w-])code=)[a-z]+_\w+/g) ?? []);
+  const codes = new Set(FILES.flatMap(({ logCodes }) => logCodes));
+
+  const matched = listSources(["tests"]).flatMap((path) => read(path).match(MATCHED_CODE) ?? []);
+
   assertEquals(matched.filter((code) => !codes.has(code)), []);
 });
 
-Deno.test("docs/reference/messages.md explains every logged warning, error and code, and has no stale entry", () => {
-  const quotes = quotesOf(read("docs/reference/messages.md"));
+Deno.test("docs/reference/messages.md explains every reported message", () => {
+  const isExplained = (text: string): boolean => QUOTES.some((quote) => explains(quote, text));
 
-  const missing = files.flatMap(({ path, reported, indirect }) => [
-    ...reported.filter((text) => !quotes.some((quote) => explains(quote, text))).map((text) =>
-      `Add for ${path}: - \`${text}\`: what to do`
-    ),
-    ...indirect.filter((code) => !PASSED_ON.has(code)).map((code) =>
-      `Explain ${code} of ${path}, and add it to PASSED_ON`
-    ),
-  ]);
-  const strings = files.flatMap(({ all }) => all).join("\n");
-  const codes = new Set(files.flatMap(({ reported, logCodes }) => [...reported, ...logCodes]));
-  const stale = quotes.filter((quote) => isCode(quote) ? !codes.has(quote) : !strings.includes(quote)).map((quote) =>
-    `Update or remove: \`${quote}\``
+  const missing = FILES.flatMap(({ path, reported }) =>
+    reported.filter((text) => !isExplained(text)).map((text) => `Add for ${path}: - \`${text}\`: what to do`)
   );
 
-  assertEquals([...missing, ...stale], []);
+  assertEquals(missing, []);
+});
+
+Deno.test("every reported message that is not a literal is listed in PASSED_ON", () => {
+  const unlisted = FILES.flatMap(({ path, indirect }) =>
+    indirect.filter((expression) => !PASSED_ON.has(expression)).map((expression) => `${path}: ${expression}`)
+  );
+
+  assertEquals(unlisted, [], "explain its messages in docs/reference/messages.md, and add it to PASSED_ON");
+});
+
+Deno.test("docs/reference/messages.md quotes only messages that still exist", () => {
+  const strings = FILES.flatMap(({ all }) => all).join("\n");
+  const codes = new Set(FILES.flatMap(({ reported, logCodes }) => [...reported, ...logCodes]));
+
+  const stale = QUOTES.filter((quote) => isCode(quote) ? !codes.has(quote) : !strings.includes(quote));
+
+  assertEquals(stale, [], "update or remove these entries");
 });
