@@ -1,17 +1,12 @@
-// Tests the key-value state machine, partly by comparing it with a simple model under seeded random operations.
+// Tests the key-value state machine, partly by comparing it with a simple model under seeded random operations. As in
+// etcd, each change creates the next revision, from 1 on. A snapshot is a lazy sequence of pieces, and belongs to the
+// index of the last Raft log entry that was applied.
 
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
-import {
-  decodeKvResult,
-  encodeKvOperation,
-  type KvOperation,
-  type KvOperationOf,
-  type KvRecord,
-  type KvResult,
-} from "./operation.ts";
+import { decodeKvResult, encodeKvOperation, type KvOperation, type KvRecord, type KvResult } from "./operation.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
@@ -19,6 +14,10 @@ const assertWording = wordingOf(import.meta.url);
 interface ReferenceKv {
   readonly records: Map<string, KvRecord>;
   revision: number;
+}
+
+function emptyModel(): ReferenceKv {
+  return { records: new Map(), revision: 0 };
 }
 
 /** All records, in order of key. */
@@ -72,12 +71,12 @@ function modelApply(model: ReferenceKv, operation: ModelOperation): KvResult {
   return { type: "compare_and_set", revision: model.revision, succeeded, current: succeeded ? null : before };
 }
 
-/** Picks one of `keys` distinct keys. */
+/** Picks one of `keys` distinct keys. Each ends with the highest byte, an edge case for prefixes. */
 function randomKey(random: Random, keys: number): string {
   return `k${randomBelow(random, keys)}\xff`;
 }
 
-/** Generates a random operation. Most conditions use values from the model's current state. */
+/** Generates a random operation: about half are puts, a quarter deletes, and a quarter compare-and-sets. */
 function randomOperation(random: Random, keys: number, model: ReferenceKv): ModelOperation {
   const key = randomKey(random, keys);
   const value = `v${randomBelow(random, 3)}`;
@@ -87,15 +86,17 @@ function randomOperation(random: Random, keys: number, model: ReferenceKv): Mode
   // Rarely, so that the store has time to grow.
   if (dice === 50 && randomBelow(random, 10) === 0) return { type: "delete_all" };
   if (dice < 75) return { type: "delete", key };
-  const set = randomBelow(random, 4) === 0 ? null : value;
+
+  // A compare-and-set with the value null deletes its key.
+  const newValue = randomBelow(random, 4) === 0 ? null : value;
   if (dice < 85) {
     const expected = { type: "value", value: `v${dice % 3}` } as const;
-    return { type: "compare_and_set", key, expected, value: set };
+    return { type: "compare_and_set", key, expected, value: newValue };
   }
-  const known = model.records.get(key)?.modRevision ?? 0;
-  const modRevision = dice < 95 ? known : dice % 2;
-  const expected = { type: "mod_revision", modRevision } as const;
-  return { type: "compare_and_set", key, expected, value: set };
+  // Mostly the key's true revision, so that the condition holds. Otherwise 0, which means absent, or 1.
+  const trueRevision = model.records.get(key)?.modRevision ?? 0;
+  const modRevision = dice < 95 ? trueRevision : dice % 2;
+  return { type: "compare_and_set", key, expected: { type: "mod_revision", modRevision }, value: newValue };
 }
 
 function apply(machine: KvMachine, operation: KvOperation): KvResult {
@@ -112,205 +113,283 @@ function allRecords(machine: KvMachine): readonly KvRecord[] {
   return machine.list("", { limit: 1e9 }).records;
 }
 
-function restore(pieces: Iterable<Uint8Array>, index: number): KvMachine {
+function allKeys(machine: KvMachine): string[] {
+  return allRecords(machine).map(({ key }) => key);
+}
+
+function storeWith(...keys: string[]): KvMachine {
   const machine = createKvMachine();
-  const restored = machine.restoreFromSnapshot(index);
-  for (const piece of pieces) restored.piece(piece);
-  restored.done();
+  for (const key of keys) put(machine, key, "1");
   return machine;
 }
 
-Deno.test("the store behaves like the reference model under random operations", () => {
-  for (let seed = 1; seed <= 20; seed++) {
-    const random = seededRandom(seed);
-    const machine = createKvMachine();
-    const model: ReferenceKv = { records: new Map(), revision: 0 };
-    const keys = seed % 2 === 0 ? 20 : 3000;
+function restore(pieces: Iterable<Uint8Array>, index: number, machine = createKvMachine()): KvMachine {
+  const restoring = machine.restoreFromSnapshot(index);
+  for (const piece of pieces) restoring.piece(piece);
+  restoring.done();
+  return machine;
+}
 
-    for (let step = 0; step < 2000; step++) {
-      const operation = randomOperation(random, keys, model);
+function copyBySnapshot(machine: KvMachine): KvMachine {
+  const index = machine.getLastAppliedIndex();
+  return restore(machine.createSnapshot(index), index);
+}
+
+/** Asserts that an operation was refused, and returns the refusal. */
+function refusalOf(result: KvResult): Extract<KvResult, { type: "refused" }> {
+  assert(result.type === "refused", `expected a refusal, got ${result.type}`);
+  return result;
+}
+
+/** Applies 2000 random operations to a new store and a new model, and asserts that each has the same result in both. */
+function runRandomOperations(random: Random, keys: number): { machine: KvMachine; model: ReferenceKv } {
+  const machine = createKvMachine();
+  const model = emptyModel();
+  for (let step = 0; step < 2000; step++) {
+    const operation = randomOperation(random, keys, model);
+    assertEquals(apply(machine, operation), modelApply(model, operation));
+  }
+  return { machine, model };
+}
+
+const WORKLOADS = [
+  { name: "a few keys", keys: 20, seeds: [2, 4, 6, 8, 10, 12, 14, 16, 18, 20] },
+  { name: "many keys", keys: 3000, seeds: [1, 3, 5, 7, 9, 11, 13, 15, 17, 19] },
+];
+
+for (const { name, keys, seeds } of WORKLOADS) {
+  Deno.test(`random operations on ${name} leave the same state as in the model`, () => {
+    for (const seed of seeds) {
+      const { machine, model } = runRandomOperations(seededRandom(seed), keys);
+
+      assertEquals(machine.revision(), model.revision);
+      assertEquals(machine.size(), model.records.size);
+      assertEquals(allRecords(machine), sortedRecords(model));
+    }
+  });
+
+  Deno.test(`random reads of ${name} return the same as in the model`, () => {
+    const limit = 3;
+    for (const seed of seeds) {
+      const random = seededRandom(seed);
+      const { machine, model } = runRandomOperations(random, keys);
+
+      for (let read = 0; read < 50; read++) {
+        const key = randomKey(random, keys);
+        const prefixLength = read % 5;
+        const prefix = key.slice(0, prefixLength);
+        const matches = sortedRecords(model).filter((record) => record.key.startsWith(prefix));
+
+        assertEquals(machine.get(key), model.records.get(key) ?? null);
+        assertEquals(machine.list(prefix, { limit }), {
+          records: matches.slice(0, limit),
+          count: matches.length,
+          more: matches.length > limit,
+        });
+      }
+    }
+  });
+}
+
+/** A store and a model that are filled alike. `change()` applies further random operations to both. */
+function busyStore(
+  random: Random,
+  keys: number,
+  maxValueBytes: number,
+): { machine: KvMachine; model: ReferenceKv; change(count: number): void } {
+  const machine = createKvMachine();
+  const model = emptyModel();
+  function change(count: number): void {
+    for (let i = 0; i < count; i++) {
+      const drawn = randomOperation(random, keys, model);
+      const value = "x".repeat(randomBelow(random, maxValueBytes));
+      const operation = drawn.type === "put" ? { ...drawn, value } : drawn;
       assertEquals(apply(machine, operation), modelApply(model, operation));
     }
-
-    assertEquals(machine.revision(), model.revision);
-    assertEquals(machine.size(), model.records.size);
-    assertEquals(allRecords(machine), sortedRecords(model));
-
-    for (let probe = 0; probe < 50; probe++) {
-      const wanted = randomKey(random, keys);
-      const prefix = wanted.slice(0, probe % 5);
-      const inside = sortedRecords(model).filter(({ key }) => key.startsWith(prefix));
-      assertEquals(machine.list(prefix, { limit: 3 }), {
-        records: inside.slice(0, 3),
-        count: inside.length,
-        more: inside.length > 3,
-      });
-      assertEquals(machine.get(wanted), model.records.get(wanted) ?? null);
-    }
   }
-});
+  change(2 * keys);
+  return { machine, model, change };
+}
 
-Deno.test("createSnapshot() shows the state at its call, whatever is applied between pieces", () => {
-  for (let seed = 1; seed <= 5; seed++) {
-    const random = seededRandom(seed);
-    const machine = createKvMachine();
-    const model: ReferenceKv = { records: new Map(), revision: 0 };
-    const keys = seed % 4 === 0 ? 6000 : 300;
-    const valueBytes = seed % 4 === 0 ? 1 : 3000;
-    const step = (): void => {
-      const operation = randomOperation(random, keys, model);
-      const value = "x".repeat(randomBelow(random, valueBytes));
-      const longer = operation.type === "put" ? { ...operation, value } : operation;
-      assertEquals(apply(machine, longer), modelApply(model, longer));
-    };
+const SNAPSHOT_WORKLOADS = [
+  { name: "large values", keys: 300, maxValueBytes: 3000, seeds: [1, 2, 3, 5] },
+  { name: "many keys", keys: 6000, maxValueBytes: 1, seeds: [4] },
+];
 
-    for (let i = 0; i < 2 * keys; i++) step();
-    for (let round = 0; round < 2; round++) {
-      const index = machine.getLastAppliedIndex();
-      const before = sortedRecords(model);
-      const { revision } = model;
-      const digest = machine.digest();
-      const pieces: Uint8Array[] = [];
-      const snapshot = machine.createSnapshot(index);
-      step();
-      for (const piece of snapshot) {
-        pieces.push(piece);
-        for (let i = randomBelow(random, keys / 4); i > 0; i--) step();
+for (const { name, keys, maxValueBytes, seeds } of SNAPSHOT_WORKLOADS) {
+  Deno.test(`a snapshot of ${name} shows the state at its start, whatever is applied between its pieces`, () => {
+    for (const seed of seeds) {
+      const random = seededRandom(seed);
+      const { machine, model, change } = busyStore(random, keys, maxValueBytes);
+
+      // The second round shows that a snapshot does not disturb the next one.
+      for (let round = 0; round < 2; round++) {
+        const index = machine.getLastAppliedIndex();
+        const atStart = { records: sortedRecords(model), revision: model.revision, digest: machine.digest() };
+
+        const snapshot = machine.createSnapshot(index);
+        change(1);
+        const pieces: Uint8Array[] = [];
+        for (const piece of snapshot) {
+          pieces.push(piece);
+          change(randomBelow(random, keys / 4));
+        }
+        const copy = restore(pieces, index);
+
+        assertEquals(allRecords(copy), atStart.records);
+        assertEquals(copy.revision(), atStart.revision);
+        assertEquals(copy.digest(), atStart.digest);
+        assertEquals(copy.getLastAppliedIndex(), index);
+        assertEquals(allRecords(machine), sortedRecords(model));
       }
-      const copy = restore(pieces, index);
-      assertEquals(allRecords(copy), before);
-      assertEquals(copy.revision(), revision);
-      assertEquals(copy.digest(), digest);
-      assertEquals(copy.getLastAppliedIndex(), index);
     }
-
-    assertEquals(allRecords(machine), sortedRecords(model));
-  }
-});
+  });
+}
 
 Deno.test("a restored store continues exactly like the original", () => {
   const random = seededRandom(5);
+  const keys = 50;
   const machine = createKvMachine();
-  const model: ReferenceKv = { records: new Map(), revision: 0 };
+  for (let i = 0; i < 500; i++) apply(machine, randomOperation(random, keys, emptyModel()));
 
-  for (let i = 0; i < 500; i++) {
-    apply(machine, randomOperation(random, 50, model));
-  }
+  const copy = copyBySnapshot(machine);
 
-  const copy = restore(machine.createSnapshot(500), 500);
   assertEquals(copy.sizeBytes(), machine.sizeBytes());
-
   for (let i = 0; i < 500; i++) {
-    const operation = randomOperation(random, 50, model);
+    const operation = randomOperation(random, keys, emptyModel());
     assertEquals(apply(copy, operation), apply(machine, operation));
     assertEquals(copy.digest(), machine.digest());
     assertEquals(copy.sizeBytes(), machine.sizeBytes());
   }
 });
 
-Deno.test("a snapshot stays what it was when another one is restored meanwhile", () => {
-  const machine = createKvMachine();
-  put(machine, "a", "1");
-  const other = createKvMachine();
-  put(other, "b", "2");
-  const pieces = machine.createSnapshot(1);
-  const restored = machine.restoreFromSnapshot(7);
+Deno.test("restoreFromSnapshot() replaces the state only when it is done", () => {
+  const machine = storeWith("a");
+  const snapshotIndex = 7;
 
-  for (const piece of other.createSnapshot(1)) restored.piece(piece);
-
+  const restoring = machine.restoreFromSnapshot(snapshotIndex);
+  for (const piece of storeWith("b").createSnapshot(1)) restoring.piece(piece);
   assertEquals(machine.get("a")?.value, "1");
+  restoring.done();
 
-  restored.done();
-  assertEquals(machine.getLastAppliedIndex(), 7);
-  assertEquals(allRecords(machine).map(({ key }) => key), ["b"]);
-
-  put(machine, "c", "3");
-  const old = allRecords(restore(pieces, 1)).map(({ key }) => key);
-
-  assertEquals(old, ["a"]);
+  assertEquals(allKeys(machine), ["b"]);
+  assertEquals(machine.getLastAppliedIndex(), snapshotIndex);
 });
 
-Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state as it was", async (t) => {
+Deno.test("a snapshot stays what it was when another one is restored before it is read", () => {
+  const machine = storeWith("a");
+  const index = machine.getLastAppliedIndex();
+  const snapshot = machine.createSnapshot(index);
+
+  const laterIndex = 7;
+  restore(storeWith("b").createSnapshot(1), laterIndex, machine);
+  put(machine, "c", "3");
+
+  assertEquals(allKeys(restore(snapshot, index)), ["a"]);
+});
+
+Deno.test("restoreFromSnapshot() refuses a damaged snapshot without changing the state", async (t) => {
   const origin = createKvMachine();
   for (let i = 0; i < 100; i++) put(origin, `key${i}`, "x".repeat(1000));
-
-  const pieces = [...origin.createSnapshot(100)];
+  const index = origin.getLastAppliedIndex();
+  const pieces = [...origin.createSnapshot(index)];
   const [first, second] = pieces;
-
   assert(first && second);
+  const unknownVersion = 9;
+  const damagedSnapshots = {
+    "nothing": [],
+    "the last piece is missing": pieces.slice(0, -1),
+    "a piece twice": [first, first],
+    "swapped pieces": [second, first],
+    "a cut piece": [first.slice(0, -1)],
+    "another version": [Uint8Array.of(unknownVersion, ...first.subarray(1))],
+  };
 
-  const cases: [string, Uint8Array[]][] = [
-    ["nothing", []],
-    ["the last piece is missing", pieces.slice(0, -1)],
-    ["a piece twice", [first, first]],
-    ["swapped pieces", [second, first]],
-    ["a cut piece", [first.slice(0, -1)]],
-    ["another version", [Uint8Array.of(9, ...first.subarray(1))]],
-  ];
   const messages: Record<string, string> = {};
-
-  for (const [name, damaged] of cases) {
-    const machine = createKvMachine();
-    put(machine, "old", "1");
-    const restored = machine.restoreFromSnapshot(9);
-    messages[name] = assertThrows(() => {
-      for (const piece of damaged) restored.piece(piece);
-      restored.done();
-    }, Error).message;
+  for (const [name, damaged] of Object.entries(damagedSnapshots)) {
+    const machine = storeWith("old");
+    messages[name] = assertThrows(() => restore(damaged, index, machine), Error).message;
 
     assertEquals(machine.get("old")?.value, "1");
     assertEquals(machine.getLastAppliedIndex(), 1);
   }
-
   await assertWording(t, messages);
 });
 
-Deno.test("applyOperation() refuses malformed operations and changes nothing", () => {
-  const put1 = encodeKvOperation({ type: "put", key: "a", value: "1", returnPrevious: false });
-  const cases: [string, Uint8Array][] = [
-    ["no bytes", new Uint8Array()],
-    ["an unknown operation", new Uint8Array([99, 0, 1, 97, 0])],
-    ["an invalid boolean", new Uint8Array([0, 1, 97, 0, 128, 0])],
-    ["a cut operation", put1.slice(0, -1)],
-    ["something behind it", new Uint8Array([...put1, 0])],
-    ["a length beyond the end", new Uint8Array([0, 200, 1, 97])],
-    ["an endless number", new Uint8Array([1, ...Array(12).fill(0xff)])],
-  ];
-  const machine = createKvMachine();
-  const digest = machine.digest();
-  cases.forEach(([name, data], i) => {
-    const index = i + 1;
-    const result = machine.applyOperation({ kind: "custom", data }, index);
-    const decoded = decodeKvResult(result);
+const VALID_PUT = encodeKvOperation({ type: "put", key: "a", value: "1", returnPrevious: false });
 
-    assert(decoded.type === "refused", name);
-    assertEquals(decoded.reason, "malformed", name);
+/** An operation is a byte for its type, then its fields. Numbers are varints, and a string begins with its length. */
+const MALFORMED_OPERATIONS = {
+  "no bytes": [],
+  "an unknown type": [99, 0, 1, 97, 0],
+  "an invalid boolean": [0, 1, 97, 0, 128, 0],
+  "its last byte missing": VALID_PUT.slice(0, -1),
+  "a trailing byte": [...VALID_PUT, 0],
+  "a length beyond its end": [0, 200, 1, 97],
+  "an endless number": [1, ...Array(12).fill(0xff)],
+};
+
+for (const [flaw, bytes] of Object.entries(MALFORMED_OPERATIONS)) {
+  Deno.test(`applyOperation() skips an operation with ${flaw} as malformed`, () => {
+    const machine = createKvMachine();
+    const digestBefore = machine.digest();
+    const index = 1;
+
+    const result = decodeKvResult(machine.applyOperation({ kind: "custom", data: Uint8Array.from(bytes) }, index));
+
+    assertEquals(refusalOf(result).reason, "malformed");
     assertEquals(machine.getLastAppliedIndex(), index);
+    assertEquals(machine.digest(), digestBefore);
   });
+}
 
-  assertEquals(machine.digest(), digest);
+Deno.test("a put of the empty key is refused as invalid", () => {
+  const result = put(createKvMachine(), "", "1");
 
-  const empty = put(machine, "", "1");
-  assert(empty.type === "refused" && empty.reason === "invalid");
+  assertEquals(refusalOf(result).reason, "invalid");
 });
 
-Deno.test("applyOperation() refuses what would enlarge a full store, and nothing else", () => {
-  // Two records of 5 bytes fit, with an overhead of 128 bytes each.
-  const machine = createKvMachine({ maxSizeBytes: 2 * 128 + 10 });
+/** A store that the keys "a" and "b", each with the value "1234", fill to the last byte. */
+function fullStore(): KvMachine {
+  const overheadBytes = 128;
+  const recordBytes = overheadBytes + "a".length + "1234".length;
+  const machine = createKvMachine({ maxSizeBytes: 2 * recordBytes });
   assertEquals(put(machine, "a", "1234").type, "put");
   assertEquals(put(machine, "b", "1234").type, "put");
+  return machine;
+}
 
-  const more = put(machine, "c", "");
-  assert(more.type === "refused" && more.reason === "full");
-  assertEquals(put(machine, "a", "12345").type, "refused");
-  assertEquals(put(machine, "a", "4321").type, "put");
+Deno.test("a full store refuses a new key", () => {
+  const result = put(fullStore(), "c", "");
 
-  const expected = { type: "mod_revision", modRevision: 0 } as const;
-  const created = apply(machine, { type: "compare_and_set", key: "c", expected, value: "1" });
+  assertEquals(refusalOf(result).reason, "full");
+});
 
-  assertEquals(created.type, "refused");
+Deno.test("a full store refuses a new key by compare-and-set", () => {
+  const ifAbsent = { type: "mod_revision", modRevision: 0 } as const;
+
+  const result = apply(fullStore(), { type: "compare_and_set", key: "c", expected: ifAbsent, value: "1" });
+
+  assertEquals(refusalOf(result).reason, "full");
+});
+
+Deno.test("a full store refuses a longer value", () => {
+  const result = put(fullStore(), "a", "12345");
+
+  assertEquals(refusalOf(result).reason, "full");
+});
+
+Deno.test("a full store accepts a value of the same size", () => {
+  const result = put(fullStore(), "a", "4321");
+
+  assertEquals(result.type, "put");
+});
+
+Deno.test("a full store has room again after its keys are deleted", () => {
+  const machine = fullStore();
 
   apply(machine, { type: "delete_all" });
+
   assertEquals(machine.sizeBytes(), 0);
   assertEquals(put(machine, "c", "1").type, "put");
 });
@@ -320,61 +399,114 @@ Deno.test("list() ends with the record that reaches maxBytes", () => {
   for (let i = 0; i < 5; i++) put(machine, `k${i}`, "x".repeat(100_000));
 
   const { records, count, more } = machine.list("", { maxBytes: 250_000 });
-  assertEquals([records.length, count, more], [3, 5, true]);
+
+  assertEquals(records.length, 3);
+  assertEquals(count, 5);
+  assertEquals(more, true);
 });
 
-Deno.test("a compaction forgets changes on every member, and is refused as etcd does", () => {
-  const machine = createKvMachine();
-  for (const key of ["a", "b", "c", "d"]) put(machine, key, "");
+const ALREADY_COMPACTED = "etcdserver: mvcc: required revision has been compacted";
 
-  const compact = (on: KvMachine, revision: number): string => {
-    const result = apply(on, { type: "compact", revision });
-    return result.type === "refused" ? result.message : result.type;
-  };
+function compact(machine: KvMachine, revision: number): KvResult {
+  return apply(machine, { type: "compact", revision });
+}
 
-  assertEquals(compact(machine, 2), "compact");
-  assertEquals(machine.oldestRevision(), 3);
+/** A store with the revisions 1 to 4, whose history is compacted through revision 2. */
+function compactedStore(): KvMachine {
+  const machine = storeWith("a", "b", "c", "d");
+  compact(machine, 2);
+  return machine;
+}
 
-  const compacted = "etcdserver: mvcc: required revision has been compacted";
-  assertEquals([compact(machine, 2), compact(machine, 0)], [compacted, compacted]);
-  assertEquals(compact(machine, 5), "etcdserver: mvcc: required revision is a future revision");
+Deno.test("each compaction forgets the history through its revision", () => {
+  const machine = storeWith("a", "b", "c", "d");
 
-  const index = machine.getLastAppliedIndex();
-  assertEquals(compact(restore(machine.createSnapshot(index), index), 2), compacted);
-  assertEquals(compact(machine, 4), "compact");
-  assertEquals(machine.oldestRevision(), 5);
+  for (const revision of [2, 4]) {
+    const result = compact(machine, revision);
+
+    assertEquals(result.type, "compact");
+    assertEquals(machine.oldestRevision(), revision + 1);
+  }
 });
 
-Deno.test("a record has its creation and update times, and a snapshot preserves them", () => {
+Deno.test("a compaction of a compacted revision is refused in etcd's words", () => {
+  for (const revision of [2, 0]) {
+    const result = compact(compactedStore(), revision);
+
+    assertEquals(refusalOf(result).message, ALREADY_COMPACTED);
+  }
+});
+
+Deno.test("a compaction of a future revision is refused in etcd's words", () => {
+  const result = compact(compactedStore(), 5);
+
+  assertEquals(refusalOf(result).message, "etcdserver: mvcc: required revision is a future revision");
+});
+
+Deno.test("a snapshot preserves the compacted revision", () => {
+  const copy = copyBySnapshot(compactedStore());
+
+  const result = compact(copy, 2);
+
+  assertEquals(refusalOf(result).message, ALREADY_COMPACTED);
+});
+
+const CREATED_AT_MS = 1_800_000_000_000;
+const LATER_MS = CREATED_AT_MS + 1000;
+
+function putAt(machine: KvMachine, atMs: number): void {
+  apply(machine, { type: "put", key: "a", value: "1", returnPrevious: false, atMs });
+}
+
+/** A store in which the key "a" was created at `CREATED_AT_MS`, in revision 1. */
+function storeWithTimedKey(): KvMachine {
   const machine = createKvMachine();
-  let atMs = 1_800_000_000_000;
-  const timesAfter = (operation: KvOperationOf<"put" | "compare_and_set">): (number | undefined)[] => {
-    atMs += 1000;
-    apply(machine, { ...operation, atMs });
-    const record = machine.get("a");
-    return [record?.createdAtMs, record?.updatedAtMs];
-  };
-  const set = { type: "put", key: "a", value: "1", returnPrevious: false } as const;
-  const expected = { type: "mod_revision", modRevision: 2 } as const;
-  const createdAtMs = atMs + 1000;
+  putAt(machine, CREATED_AT_MS);
+  return machine;
+}
 
-  assertEquals(timesAfter(set), [createdAtMs, createdAtMs]);
-  assertEquals(timesAfter(set), [createdAtMs, createdAtMs + 1000]);
-  assertEquals(timesAfter({ type: "compare_and_set", key: "a", expected, value: "2" }), [
-    createdAtMs,
-    createdAtMs + 2000,
-  ]);
+Deno.test("a new record has the time of its put as both its times", () => {
+  const record = storeWithTimedKey().get("a");
 
-  const copy = createKvMachine();
-  const index = machine.getLastAppliedIndex();
-  const restore = copy.restoreFromSnapshot(index);
+  assertEquals(record?.createdAtMs, CREATED_AT_MS);
+  assertEquals(record?.updatedAtMs, CREATED_AT_MS);
+});
 
-  for (const piece of machine.createSnapshot(index)) restore.piece(piece);
+Deno.test("a put changes only the update time of an existing record", () => {
+  const machine = storeWithTimedKey();
 
-  restore.done();
-  assertEquals(copy.get("a"), machine.get("a"));
-  assertEquals(copy.digest(), machine.digest());
+  putAt(machine, LATER_MS);
+
+  assertEquals(machine.get("a")?.createdAtMs, CREATED_AT_MS);
+  assertEquals(machine.get("a")?.updatedAtMs, LATER_MS);
+});
+
+Deno.test("a compare-and-set changes only the update time of an existing record", () => {
+  const machine = storeWithTimedKey();
+  const expected = { type: "mod_revision", modRevision: 1 } as const;
+
+  apply(machine, { type: "compare_and_set", key: "a", expected, value: "2", atMs: LATER_MS });
+
+  assertEquals(machine.get("a")?.createdAtMs, CREATED_AT_MS);
+  assertEquals(machine.get("a")?.updatedAtMs, LATER_MS);
+});
+
+Deno.test("a record that is put again after its deletion has a new creation time", () => {
+  const machine = storeWithTimedKey();
 
   apply(machine, { type: "delete", key: "a" });
-  assertEquals(timesAfter(set), [createdAtMs + 3000, createdAtMs + 3000]);
+  putAt(machine, LATER_MS);
+
+  assertEquals(machine.get("a")?.createdAtMs, LATER_MS);
+  assertEquals(machine.get("a")?.updatedAtMs, LATER_MS);
+});
+
+Deno.test("a snapshot preserves a record's times", () => {
+  const machine = storeWithTimedKey();
+  putAt(machine, LATER_MS);
+
+  const copy = copyBySnapshot(machine);
+
+  assertEquals(copy.get("a"), machine.get("a"));
+  assertEquals(copy.digest(), machine.digest());
 });

@@ -1,3 +1,6 @@
+// Tests the sorted map behind the key-value store. It keeps its rows in blocks of up to 512, which it splits and joins.
+// A "capture" is a view of all rows at one moment.
+
 import { assertEquals } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
 import { SortedRecords } from "./sorted_records.ts";
@@ -11,56 +14,108 @@ function inOrder(model: ReadonlyMap<string, Row>): Row[] {
   return [...model.values()].sort((a, b) => a.key < b.key ? -1 : 1);
 }
 
-Deno.test("SortedRecords matches a sorted map under random changes, and a capture stays unchanged", () => {
-  for (let seed = 1; seed <= 4; seed++) {
-    const random = seededRandom(seed);
-    const range = seed % 2 === 0 ? 5000 : 300;
-    const sorted = new SortedRecords<Row>();
-    const model = new Map<string, Row>();
-    let earlier = { captured: sorted.capture(), rows: inOrder(model) };
+interface Checkpoint {
+  readonly sorted: SortedRecords<Row>;
+  /** The rows that `sorted` should have now, in order. */
+  readonly expected: Row[];
+  /** The first 0 to 3 characters of the key that was changed last. */
+  readonly prefix: string;
+}
 
-    for (let step = 0; step < 30_000; step++) {
-      const key = String(randomBelow(random, range));
-      assertEquals(sorted.get(key), model.get(key) ?? null);
-      // First it grows, then it shrinks, so that blocks are split and joined.
-      if (randomBelow(random, 20) < (step < 12_000 ? 16 : 1)) {
-        sorted.set({ key, step });
-        model.set(key, { key, step });
-      } else {
-        sorted.delete(key);
-        model.delete(key);
-      }
-      if (step % 997 !== 0) continue;
-      const rows = inOrder(model);
-      const prefix = key.slice(0, step % 4);
-      const inside = rows.filter((row) => row.key.startsWith(prefix));
-      assertEquals([sorted.size, sorted.count(prefix)], [model.size, inside.length]);
-      assertEquals([...sorted.withPrefix(prefix)], inside);
-      assertEquals([...earlier.captured], earlier.rows);
-      earlier = { captured: sorted.capture(), rows };
-    }
-  }
-});
-
-Deno.test("SortedRecords works when it is empty, and after it was emptied", () => {
+/** Makes the same random changes to a `SortedRecords` and a `Map`, and pauses at a checkpoint about every 1000. */
+function* changeRandomly(seed: number, keyCount: number): Generator<Checkpoint> {
+  const random = seededRandom(seed);
   const sorted = new SortedRecords<Row>();
-  const rows = Array.from({ length: 2000 }, (_, step) => ({ key: String(10_000 + step), step }));
+  const model = new Map<string, Row>();
+  yield { sorted, expected: [], prefix: "" };
 
-  for (let round = 0; round < 2; round++) {
-    sorted.delete("a");
-    assertEquals([sorted.size, sorted.count(""), sorted.get("a"), [...sorted.withPrefix("")]], [0, 0, null, []]);
+  for (let step = 0; step < 30_000; step++) {
+    const key = String(randomBelow(random, keyCount));
+    assertEquals(sorted.get(key), model.get(key) ?? null);
 
-    for (const row of rows) sorted.set(row);
-
-    assertEquals([...sorted.capture()], rows);
-
-    for (const { key } of rows) sorted.delete(key);
+    // First it grows, then it shrinks, so that blocks are split and joined.
+    const setsInTwenty = step < 12_000 ? 16 : 1;
+    if (randomBelow(random, 20) < setsInTwenty) {
+      sorted.set({ key, step });
+      model.set(key, { key, step });
+    } else {
+      sorted.delete(key);
+      model.delete(key);
+    }
+    // The interval is odd, so that the prefix takes each length in turn.
+    if (step % 997 === 0) yield { sorted, expected: inOrder(model), prefix: key.slice(0, step % 4) };
   }
-});
+}
 
-Deno.test("a prefix that ends with the highest byte covers exactly the keys that begin so", () => {
+const WORKLOADS = [
+  { name: "one block", keyCount: 300, seeds: [1, 3] },
+  { name: "many blocks", keyCount: 5000, seeds: [2, 4] },
+];
+
+for (const { name, keyCount, seeds } of WORKLOADS) {
+  Deno.test(`SortedRecords with ${name} matches a sorted Map under random changes`, () => {
+    for (const seed of seeds) {
+      for (const { sorted, expected, prefix } of changeRandomly(seed, keyCount)) {
+        const matches = expected.filter(({ key }) => key.startsWith(prefix));
+
+        assertEquals(sorted.size, expected.length);
+        assertEquals(sorted.count(prefix), matches.length);
+        assertEquals([...sorted.withPrefix(prefix)], matches);
+      }
+    }
+  });
+
+  Deno.test(`a capture of ${name} is unaffected by later changes`, () => {
+    for (const seed of seeds) {
+      let previous: { capture: Iterable<Row>; expected: Row[] } | undefined;
+
+      for (const { sorted, expected } of changeRandomly(seed, keyCount)) {
+        if (previous) assertEquals([...previous.capture], previous.expected);
+        previous = { capture: sorted.capture(), expected };
+      }
+    }
+  });
+}
+
+/** Enough rows for several blocks. Their keys have the same length, so they are already in order. */
+const MANY_ROWS = Array.from({ length: 2000 }, (_, step) => ({ key: String(10_000 + step), step }));
+
+function filledThenEmptied(): SortedRecords<Row> {
+  const sorted = new SortedRecords<Row>();
+  for (const row of MANY_ROWS) sorted.set(row);
+  for (const { key } of MANY_ROWS) sorted.delete(key);
+  return sorted;
+}
+
+const EMPTY_MAPS = { "a new": () => new SortedRecords<Row>(), "an emptied": filledThenEmptied };
+
+for (const [name, create] of Object.entries(EMPTY_MAPS)) {
+  Deno.test(`${name} SortedRecords stays empty when a missing key is deleted`, () => {
+    const sorted = create();
+
+    sorted.delete("a");
+
+    assertEquals(sorted.size, 0);
+    assertEquals(sorted.count(""), 0);
+    assertEquals(sorted.get("a"), null);
+    assertEquals([...sorted.withPrefix("")], []);
+  });
+
+  Deno.test(`${name} SortedRecords can be filled`, () => {
+    const sorted = create();
+
+    for (const row of MANY_ROWS) sorted.set(row);
+
+    assertEquals([...sorted.capture()], MANY_ROWS);
+  });
+}
+
+Deno.test("count() finds exactly the keys with a prefix, even if it ends with the highest byte", () => {
   const sorted = new SortedRecords<Row>();
   for (const key of ["a", "a\xff", "a\xff\xff", "b", "\xff"]) sorted.set({ key, step: 0 });
 
-  assertEquals(["a", "a\xff", "\xff", "c"].map((prefix) => sorted.count(prefix)), [3, 2, 1, 0]);
+  assertEquals(sorted.count("a"), 3);
+  assertEquals(sorted.count("a\xff"), 2);
+  assertEquals(sorted.count("\xff"), 1);
+  assertEquals(sorted.count("c"), 0);
 });
