@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { assertEquals, assertNotEquals } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import {
   type BootstrapDecision,
   bootstrapIdOf,
@@ -15,133 +15,163 @@ import {
 } from "./bootstrap.ts";
 
 const CLUSTER = "c";
-const initialMember = (id: number, incarnation = id * 11): InitialMember => ({
-  id,
-  incarnation,
-  address: `n${id}:7400`,
-  key: `key${id}`,
-});
-const [NODE_1, NODE_2, NODE_3] = [initialMember(1), initialMember(2), initialMember(3)];
+
+function initialMember(id: number): InitialMember {
+  return { id, incarnation: id * 11, address: `n${id}:7400`, key: `key${id}` };
+}
+
+/** The same node with a different data directory. */
+function otherIncarnationOf(member: InitialMember): InitialMember {
+  return { ...member, incarnation: 99 };
+}
+
+const NODE_1 = initialMember(1);
+const NODE_2 = initialMember(2);
+const NODE_3 = initialMember(3);
 const ALL = [NODE_1, NODE_2, NODE_3];
+const ALL_BEFORE_WIPE_OF_NODE_1 = [otherIncarnationOf(NODE_1), NODE_2, NODE_3];
 const BOOTSTRAP_ID = bootstrapIdOf(CLUSTER, ALL);
 
-/** The response of a member whose data directory is empty. */
-function empty(of: InitialMember, bootstrapId = BOOTSTRAP_ID): BootstrapResponse {
-  return { incarnation: of.incarnation, key: of.key, bootstrapId, bootstrapped: null };
+const BOOTSTRAP: BootstrapDecision = { kind: "bootstrap", initialMembers: ALL };
+const WIPED: BootstrapDecision = { kind: "wiped" };
+
+/** The response of a member whose data directory is empty. By default, it has heard from `ALL`. */
+function empty({ incarnation, key }: InitialMember, { bootstrapId = BOOTSTRAP_ID } = {}): BootstrapResponse {
+  return { incarnation, key, bootstrapId, bootstrapped: null };
 }
 
 /** The response of a member that has already bootstrapped with `initialMembers`. */
-function bootstrapped(of: InitialMember, initialMembers: readonly InitialMember[]): BootstrapResponse {
-  const bootstrapId = bootstrapIdOf(CLUSTER, initialMembers);
-  return { incarnation: of.incarnation, key: of.key, bootstrapId, bootstrapped: initialMembers };
+function bootstrapped({ incarnation, key }: InitialMember, initialMembers: InitialMember[]): BootstrapResponse {
+  return { incarnation, key, bootstrapId: bootstrapIdOf(CLUSTER, initialMembers), bootstrapped: initialMembers };
 }
 
-const waitFor = (unreachable: number[], disagreeing: number[] = []): unknown => ({
-  kind: "wait",
-  unreachable,
-  disagreeing,
+/** What node 1 decides from the responses of the others. A node that is left out has not responded. */
+function decide({ node2, node3 }: { node2?: BootstrapResponse; node3?: BootstrapResponse }): BootstrapDecision {
+  return decideRaftBootstrap(CLUSTER, NODE_1, ALL, new Map([[2, node2 ?? null], [3, node3 ?? null]]));
+}
+
+Deno.test("decideRaftBootstrap() waits if no node responds", () => {
+  const decision = decide({});
+
+  assertEquals(decision, { kind: "wait", unreachable: [2, 3], disagreeing: [] });
 });
-const BOOTSTRAP: BootstrapDecision = { kind: "bootstrap", initialMembers: ALL };
-const WIPED = { kind: "wiped" };
 
-/** Node 1 decides from the responses of nodes 2 and 3. Null means no response. */
-const CASES: [
-  situation: string,
-  node2: BootstrapResponse | null,
-  node3: BootstrapResponse | null,
-  expected: unknown,
-][] = [
-  ["waits if no node responds", null, null, waitFor([2, 3])],
-  ["waits if one node is not up yet", empty(NODE_2), null, waitFor([3])],
-  ["bootstraps if all nodes are empty and agree", empty(NODE_2), empty(NODE_3), BOOTSTRAP],
-  ["waits if one node has not heard from all others yet", empty(NODE_2), empty(NODE_3, ""), waitFor([], [3])],
-  ["waits if two nodes have not heard from all others yet", empty(NODE_2, ""), empty(NODE_3, ""), waitFor([], [2, 3])],
-  [
-    "waits if a node was wiped after another had heard from it",
-    empty(initialMember(2, 99)),
-    empty(NODE_3),
-    waitFor([], [2, 3]),
-  ],
-  [
-    "waits if a node has a different member list",
-    empty(NODE_2, bootstrapIdOf(CLUSTER, [NODE_1, NODE_2])),
-    empty(NODE_3),
-    waitFor([], [2]),
-  ],
-  [
-    "bootstraps if another node has done so with this data directory",
-    bootstrapped(NODE_2, ALL),
-    empty(NODE_3),
-    BOOTSTRAP,
-  ],
-  ["bootstraps if another node has done so, although the third is down", bootstrapped(NODE_2, ALL), null, BOOTSTRAP],
-  [
-    "bootstraps if another node has done so, although the third was wiped",
-    bootstrapped(NODE_2, ALL),
-    empty(initialMember(3, 99), ""),
-    BOOTSTRAP,
-  ],
-  [
-    "detects a wipe if the cluster was bootstrapped with an earlier data directory of this node",
-    bootstrapped(NODE_2, [initialMember(1, 98), NODE_2, NODE_3]),
-    bootstrapped(NODE_3, [initialMember(1, 98), NODE_2, NODE_3]),
-    WIPED,
-  ],
-  [
-    "detects a wipe if only one node remembers the earlier data directory",
-    bootstrapped(NODE_2, [initialMember(1, 98), NODE_2, NODE_3]),
-    empty(NODE_3),
-    WIPED,
-  ],
-  [
-    "detects a wipe if a node joined later and does not know the initial members",
-    bootstrapped(NODE_2, []),
-    null,
-    WIPED,
-  ],
-  [
-    "detects a wipe if a cluster of the same name was bootstrapped without this node",
-    empty(NODE_2),
-    bootstrapped(NODE_3, [NODE_2, NODE_3]),
-    WIPED,
-  ],
-];
+Deno.test("decideRaftBootstrap() waits if one node is not up yet", () => {
+  const decision = decide({ node2: empty(NODE_2) });
 
-for (const [situation, node2, node3, expected] of CASES) {
-  Deno.test(`decideRaftBootstrap() ${situation}`, () => {
-    const responses = new Map([[2, node2], [3, node3]]);
-    assertEquals(decideRaftBootstrap(CLUSTER, NODE_1, ALL, responses), expected);
+  assertEquals(decision, { kind: "wait", unreachable: [3], disagreeing: [] });
+});
+
+Deno.test("decideRaftBootstrap() waits if one node has not heard from all others yet", () => {
+  const decision = decide({ node2: empty(NODE_2), node3: empty(NODE_3, { bootstrapId: "" }) });
+
+  assertEquals(decision, { kind: "wait", unreachable: [], disagreeing: [3] });
+});
+
+Deno.test("decideRaftBootstrap() waits if two nodes have not heard from all others yet", () => {
+  const decision = decide({ node2: empty(NODE_2, { bootstrapId: "" }), node3: empty(NODE_3, { bootstrapId: "" }) });
+
+  assertEquals(decision, { kind: "wait", unreachable: [], disagreeing: [2, 3] });
+});
+
+Deno.test("decideRaftBootstrap() waits if a node was wiped after another had heard from it", () => {
+  const decision = decide({ node2: empty(otherIncarnationOf(NODE_2)), node3: empty(NODE_3) });
+
+  // Both still report the bootstrap ID that covers the old data directory.
+  assertEquals(decision, { kind: "wait", unreachable: [], disagreeing: [2, 3] });
+});
+
+Deno.test("decideRaftBootstrap() waits if a node has a different member list", () => {
+  const withoutNode3 = bootstrapIdOf(CLUSTER, [NODE_1, NODE_2]);
+
+  const decision = decide({ node2: empty(NODE_2, { bootstrapId: withoutNode3 }), node3: empty(NODE_3) });
+
+  assertEquals(decision, { kind: "wait", unreachable: [], disagreeing: [2] });
+});
+
+Deno.test("decideRaftBootstrap() bootstraps if all nodes are empty and agree", () => {
+  const decision = decide({ node2: empty(NODE_2), node3: empty(NODE_3) });
+
+  assertEquals(decision, BOOTSTRAP);
+});
+
+Deno.test("decideRaftBootstrap() bootstraps if another node has done so with this data directory", () => {
+  const decision = decide({ node2: bootstrapped(NODE_2, ALL), node3: empty(NODE_3) });
+
+  assertEquals(decision, BOOTSTRAP);
+});
+
+Deno.test("decideRaftBootstrap() bootstraps if another node has done so, although the third is down", () => {
+  const decision = decide({ node2: bootstrapped(NODE_2, ALL) });
+
+  assertEquals(decision, BOOTSTRAP);
+});
+
+Deno.test("decideRaftBootstrap() bootstraps if another node has done so, although the third was wiped", () => {
+  const wipedNode3 = empty(otherIncarnationOf(NODE_3), { bootstrapId: "" });
+
+  const decision = decide({ node2: bootstrapped(NODE_2, ALL), node3: wipedNode3 });
+
+  assertEquals(decision, BOOTSTRAP);
+});
+
+Deno.test("decideRaftBootstrap() detects a wipe if the others remember an earlier data directory of this node", () => {
+  const decision = decide({
+    node2: bootstrapped(NODE_2, ALL_BEFORE_WIPE_OF_NODE_1),
+    node3: bootstrapped(NODE_3, ALL_BEFORE_WIPE_OF_NODE_1),
   });
-}
+
+  assertEquals(decision, WIPED);
+});
+
+Deno.test("decideRaftBootstrap() detects a wipe if only one node remembers the earlier data directory", () => {
+  const decision = decide({ node2: bootstrapped(NODE_2, ALL_BEFORE_WIPE_OF_NODE_1), node3: empty(NODE_3) });
+
+  assertEquals(decision, WIPED);
+});
+
+Deno.test("decideRaftBootstrap() detects a wipe if a node joined later and does not know the initial members", () => {
+  const decision = decide({ node2: bootstrapped(NODE_2, []) });
+
+  assertEquals(decision, WIPED);
+});
+
+Deno.test("decideRaftBootstrap() detects a wipe if the cluster was bootstrapped without this node", () => {
+  const decision = decide({ node2: empty(NODE_2), node3: bootstrapped(NODE_3, [NODE_2, NODE_3]) });
+
+  assertEquals(decision, WIPED);
+});
 
 Deno.test("decideRaftBootstrap() lets a single node bootstrap at once", () => {
-  assertEquals(decideRaftBootstrap(CLUSTER, NODE_1, [NODE_1], new Map()), {
-    kind: "bootstrap",
-    initialMembers: [NODE_1],
-  });
+  const decision = decideRaftBootstrap(CLUSTER, NODE_1, [NODE_1], new Map());
+
+  assertEquals(decision, { kind: "bootstrap", initialMembers: [NODE_1] });
 });
 
 Deno.test("decideRaftBootstrap() gives every member the same decision, whatever the order of the responses", () => {
-  const decisions = ALL.map((own) => {
-    const others = ALL.filter((other) => other !== own).toReversed();
-    const responses = new Map(others.map((member) => [member.id, empty(member)]));
-    return decideRaftBootstrap(CLUSTER, own, ALL.toReversed(), responses);
-  });
+  const reversed = ALL.toReversed();
 
-  for (const decision of decisions) assertEquals(decision, BOOTSTRAP);
+  for (const own of ALL) {
+    const others = reversed.filter((other) => other !== own);
+    const responses = new Map(others.map((member) => [member.id, empty(member)]));
+
+    assertEquals(decideRaftBootstrap(CLUSTER, own, reversed, responses), BOOTSTRAP);
+  }
 });
 
-Deno.test("bootstrapIdOf() distinguishes clusters, members, directories and addresses, but not their order", () => {
+Deno.test("bootstrapIdOf() ignores the order of the members", () => {
   assertEquals(bootstrapIdOf(CLUSTER, ALL.toReversed()), BOOTSTRAP_ID);
+});
 
-  const others = [
+Deno.test("bootstrapIdOf() changes with the cluster's name and with any detail of its members", () => {
+  const ids = [
+    BOOTSTRAP_ID,
     bootstrapIdOf("d", ALL),
-    bootstrapIdOf(CLUSTER, [NODE_1, NODE_2, { ...NODE_3, key: "other" }]),
     bootstrapIdOf(CLUSTER, [NODE_1, NODE_2]),
-    bootstrapIdOf(CLUSTER, [NODE_1, NODE_2, initialMember(3, 99)]),
+    bootstrapIdOf(CLUSTER, [NODE_1, NODE_2, { ...NODE_3, key: "other" }]),
+    bootstrapIdOf(CLUSTER, [NODE_1, NODE_2, otherIncarnationOf(NODE_3)]),
     bootstrapIdOf(CLUSTER, [NODE_1, NODE_2, { ...NODE_3, address: "localhost:7400" }]),
   ];
 
-  for (const other of others) assertNotEquals(other, BOOTSTRAP_ID);
-  assertEquals(new Set(others).size, others.length);
+  assertEquals(new Set(ids).size, ids.length);
 });

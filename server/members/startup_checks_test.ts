@@ -30,39 +30,39 @@ async function configOf(overrides: Readonly<Record<string, string>>): Promise<No
   return loaded.config;
 }
 
-Deno.test("checkPortsAvailable() names the setting of a port that is in use", async (t) => {
-  const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-  const address = `127.0.0.1:${listener.addr.port}`;
-  try {
-    for (const flag of ["api-listen", "router-read-only"]) {
-      const config = await configOf({ [flag]: address });
-      const { message } = assertThrows(() => checkPortsAvailable(config), Error);
-      await assertWording(t, message.replace(address, "ADDRESS"));
-    }
-  } finally {
-    listener.close();
-  }
-
-  // Free ports pass.
+Deno.test("checkPortsAvailable() accepts free ports", async () => {
   checkPortsAvailable(await configOf({}));
 });
 
-Deno.test("Node.start() names the setting of a data directory that cannot be created", async () => {
-  const file = await Deno.makeTempFile({ prefix: "pgraft-place-" });
-  try {
-    const config = await configOf({ "node-data-dir": file, "postgresql-managed": "false" });
+Deno.test("checkPortsAvailable() names the setting of a port that is in use", async (t) => {
+  using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+  const usedAddress = `127.0.0.1:${listener.addr.port}`;
 
-    const { message } = await assertRejects(() => Node.start(config, "1"), Error);
-    assertMatch(message, /^Could not use directory ".*pgraft-place-/);
-    assertMatch(message, /set data_dir in \[node\] to a directory/);
-  } finally {
-    await Deno.remove(file);
+  for (const flag of ["api-listen", "router-read-only"]) {
+    const config = await configOf({ [flag]: usedAddress });
+
+    const { message } = assertThrows(() => checkPortsAvailable(config), Error);
+
+    await assertWording(t, message.replace(usedAddress, "ADDRESS"));
   }
 });
 
 Deno.test("checkPortsAvailable() rejects a PostgreSQL listen address that is not on this host", async () => {
   const config = await configOf({});
+  // This address is reserved for documentation, so no host has it.
   const postgresql = { ...config.postgresql, listen: { host: "192.0.2.77", port: 5432 } };
 
   assertThrows(() => checkPortsAvailable({ ...config, postgresql }), Error, "Check listen in [postgresql]");
+});
+
+Deno.test("Node.start() names the setting of a data directory whose path is taken by a file", async () => {
+  await using cleanup = new AsyncDisposableStack();
+  const file = cleanup.adopt(await Deno.makeTempFile({ prefix: "pgraft-place-" }), (path) => Deno.remove(path));
+  const config = await configOf({ "node-data-dir": file, "postgresql-managed": "false" });
+  const version = "1";
+
+  const { message } = await assertRejects(() => Node.start(config, version), Error);
+
+  assertMatch(message, /^Could not use directory ".*pgraft-place-/);
+  assertMatch(message, /set data_dir in \[node\] to a directory/);
 });

@@ -1,4 +1,7 @@
-import { assert, assertEquals, assertRejects } from "@std/assert";
+// Tests the single-use token with which a new node joins a cluster. It names a member's address, pins that member's TLS
+// key, and has a key for the messages of the join, which is derived from the cluster secret and the token's ID.
+
+import { assertEquals, assertNotMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import type { X509Certificate } from "node:crypto";
 import { freePort } from "../../../tests/kits/base/ports.ts";
 import { applyTo } from "../../../tests/kits/server/node_kit.ts";
@@ -18,6 +21,8 @@ import {
 } from "./join_token.ts";
 import { USED_JOIN_TOKENS } from "./join_token_state.ts";
 
+const SECRET = "secret";
+const EXPIRES_AT_MS = 1234;
 const authority = generateCa();
 const memberKey = generateTlsKey();
 
@@ -26,112 +31,145 @@ function certificateOf(key: string): X509Certificate {
 }
 
 /** A join token for the member at this address. It pins `memberKey`. */
-function tokenFor(host: string, port: number): JoinToken {
-  return parseJoinToken(
-    createJoinToken({
-      secret: "secret",
-      pin: pinOf(certificateOf(memberKey).raw),
-      address: { host, port },
-      expiresAtMs: 1234,
-    }),
-  );
+function tokenFor(address: { host: string; port: number }): JoinToken {
+  const pin = pinOf(certificateOf(memberKey).raw);
+  return parseJoinToken(createJoinToken({ secret: SECRET, pin, address, expiresAtMs: EXPIRES_AT_MS }));
 }
 
-Deno.test("a join message decrypts only if it is unchanged, and only with its token's secret and expiry", () => {
-  const { id, key, address } = tokenFor("fd00::1", 8008);
-  assertEquals([address.host, joinTokenExpiryMs(id)], ["fd00::1", 1234]);
+const TOKEN = tokenFor({ host: "fd00::1", port: 8008 });
+const ENCRYPTED = encryptJoinMessage(TOKEN.key, { a: 1 });
 
-  const text = encryptJoinMessage(key, { a: 1 });
-  assertEquals(decryptJoinMessage(joinTokenKey("secret", id), text), { a: 1 });
-  assertEquals(decryptJoinMessage(joinTokenKey("other", id), text), null);
-  // The ID encodes the expiry, so a changed ID gives another key.
-  assertEquals(decryptJoinMessage(joinTokenKey("secret", `f${id.slice(1)}`), text), null);
+Deno.test("a join token preserves an IPv6 address", () => {
+  assertEquals(TOKEN.address.host, "fd00::1");
+});
 
-  // Flipping a bit in any byte is detected.
-  const bytes = Uint8Array.fromBase64(text, { alphabet: "base64url" });
+Deno.test("a join token's ID encodes its expiry", () => {
+  assertEquals(joinTokenExpiryMs(TOKEN.id), EXPIRES_AT_MS);
+});
+
+Deno.test("a join message decrypts with the cluster secret and its token's ID", () => {
+  assertEquals(decryptJoinMessage(joinTokenKey(SECRET, TOKEN.id), ENCRYPTED), { a: 1 });
+});
+
+Deno.test("a join message does not decrypt with another secret", () => {
+  assertEquals(decryptJoinMessage(joinTokenKey("other", TOKEN.id), ENCRYPTED), null);
+});
+
+Deno.test("a join message does not decrypt if the expiry in its token's ID is forged", () => {
+  const forgedId = `f${TOKEN.id.slice(1)}`;
+
+  assertEquals(decryptJoinMessage(joinTokenKey(SECRET, forgedId), ENCRYPTED), null);
+});
+
+Deno.test("a join message does not decrypt if a bit of any byte is flipped", () => {
+  const bytes = Uint8Array.fromBase64(ENCRYPTED, { alphabet: "base64url" });
+
   for (const position of bytes.keys()) {
     const changed = bytes.map((byte, index) => index === position ? byte ^ 1 : byte);
-    assertEquals(decryptJoinMessage(key, changed.toBase64()), null);
+
+    assertEquals(decryptJoinMessage(TOKEN.key, changed.toBase64()), null);
   }
 });
 
-for (
-  const [behavior, key, requests, error] of [
-    [
-      "sends no request to a server that has a valid certificate but not the pinned key",
-      generateTlsKey(),
-      0,
-      "nothing was sent",
-    ],
-    [
-      "rejects a server that has the pinned key but not the token's secret",
-      memberKey,
-      1,
-      "Could not authenticate the response",
-    ],
-  ] as const
-) {
-  Deno.test(`a joining node ${behavior}`, async () => {
-    const [hostname, port] = ["127.0.0.1", freePort()];
-    const cert = certificateOf(key).toString();
-    const requestedUrls: string[] = [];
-    // The impostor echoes the encrypted request as its response.
-    await using _server = Deno.serve({ hostname, port, cert, key, onListen: () => {} }, ({ url }) => {
-      requestedUrls.push(url);
-      return Response.json({ message: new URL(url).searchParams.get("message") });
-    });
+interface FakeMember extends AsyncDisposable {
+  /** A token that leads to this server, and pins `memberKey`. */
+  readonly token: JoinToken;
+  readonly requestedUrls: string[];
+}
 
-    await assertRejects(
-      () => redeemJoinToken(tokenFor(hostname, port), { raftAddress: "private-host:1" }, () => Promise.resolve()),
-      Error,
-      error,
-    );
-
-    assertEquals(requestedUrls.length, requests);
-    assert(!requestedUrls.join().includes("private-host"));
+/** Starts an HTTPS server with a valid certificate for `key`. It does not know the cluster secret. */
+function startFakeMember(key: string, respond: (url: URL) => Response): FakeMember {
+  const host = "127.0.0.1";
+  const port = freePort();
+  const cert = certificateOf(key).toString();
+  const requestedUrls: string[] = [];
+  const server = Deno.serve({ hostname: host, port, cert, key, onListen: () => {} }, ({ url }) => {
+    requestedUrls.push(url);
+    return respond(new URL(url));
   });
+  return { token: tokenFor({ host, port }), requestedUrls, [Symbol.asyncDispose]: () => server.shutdown() };
 }
 
-for (
-  const [flaw, bytes, why] of [
-    ["incomplete", 1, "The response to the join request is incomplete"],
-    ["too large", 10_000_000, "The response to the join request is too large"],
-  ] as const
-) {
-  Deno.test(`a joining node retries if the response is ${flaw}`, async () => {
-    const [hostname, port] = ["127.0.0.1", freePort()];
-    const cert = certificateOf(memberKey).toString();
-    await using _server = Deno.serve(
-      { hostname, port, cert, key: memberKey, onListen: () => {} },
-      () => new Response("{".repeat(bytes)),
-    );
+/** Returns the encrypted request as the response, which is the best that an impostor can do. */
+const echo = (url: URL): Response => Response.json({ message: url.searchParams.get("message") });
 
-    // The last argument is called before each retry. Here it ends the loop with the reason.
-    await assertRejects(
-      () =>
-        redeemJoinToken(tokenFor(hostname, port), { raftAddress: "a:1" }, (text) => Promise.reject(new Error(text))),
-      Error,
-      why,
-    );
-  });
+const JOIN_REQUEST = { raftAddress: "private-host:1" };
+
+// `redeemJoinToken()` calls its last argument before each retry.
+const retryAtOnce = (): Promise<void> => Promise.resolve();
+const failInsteadOfRetry = (reason: string): Promise<void> => Promise.reject(new Error(`Would retry: ${reason}`));
+
+Deno.test("a joining node sends no request to a server without the pinned key", async () => {
+  await using impostor = startFakeMember(generateTlsKey(), echo);
+
+  const joining = redeemJoinToken(impostor.token, JOIN_REQUEST, retryAtOnce);
+
+  await assertRejects(() => joining, Error, "nothing was sent");
+  assertEquals(impostor.requestedUrls, []);
+});
+
+Deno.test("a joining node reveals nothing to a server with the pinned key but without the secret", async () => {
+  await using impostor = startFakeMember(memberKey, echo);
+
+  const joining = redeemJoinToken(impostor.token, JOIN_REQUEST, retryAtOnce);
+
+  await assertRejects(() => joining, Error, "Could not authenticate the response");
+  assertEquals(impostor.requestedUrls.length, 1);
+  assertNotMatch(impostor.requestedUrls.join(), /private-host/);
+});
+
+Deno.test("a joining node retries if the response is incomplete", async () => {
+  await using member = startFakeMember(memberKey, () => new Response("{"));
+
+  const joining = redeemJoinToken(member.token, JOIN_REQUEST, failInsteadOfRetry);
+
+  const { message } = await assertRejects(() => joining, Error, "Would retry");
+  assertStringIncludes(message, "The response to the join request is incomplete");
+});
+
+Deno.test("a joining node retries if the response is too large", async () => {
+  await using member = startFakeMember(memberKey, () => new Response("{".repeat(10_000_000)));
+
+  const joining = redeemJoinToken(member.token, JOIN_REQUEST, failInsteadOfRetry);
+
+  const { message } = await assertRejects(() => joining, Error, "Would retry");
+  assertStringIncludes(message, "The response to the join request is too large");
+});
+
+/** One attempt of a node to join. The node keeps the attempt's ID when it repeats its request. */
+const FIRST_USE = { tokenId: "a", attempt: "x" };
+
+/** Records a use of a token in the replicated state, and returns the verdict. The node IDs 1 and 3 are taken. */
+function redeem(machine: NodeMachine, use: { tokenId: string; attempt: string }): unknown {
+  return applyTo(machine, USED_JOIN_TOKENS, { ...use, replaces: null, takenIds: [1, 3] });
 }
 
-/** Records a use of the token in the replicated state. The node IDs 1 and 3 are taken. */
-function redeem(machine: NodeMachine, tokenId: string, attempt: string): unknown {
-  return applyTo(machine, USED_JOIN_TOKENS, { tokenId, attempt, replaces: null, takenIds: [1, 3] });
+/** The state after `FIRST_USE` has admitted node 2: the original, and a copy from a snapshot. */
+function statesAfterFirstUse(): NodeMachine[] {
+  const original = new NodeMachine(STATE_PARTS);
+  redeem(original, FIRST_USE);
+
+  const restored = new NodeMachine(STATE_PARTS);
+  const index = original.getLastAppliedIndex();
+  const restoring = restored.restoreFromSnapshot(index);
+  for (const piece of original.createSnapshot(index)) restoring.piece(piece);
+  restoring.done();
+  return [original, restored];
 }
 
-Deno.test("a join token admits only one attempt, which may be repeated, also after a snapshot is restored", () => {
-  const [original, restored] = [new NodeMachine(STATE_PARTS), new NodeMachine(STATE_PARTS)];
-  assertEquals(redeem(original, "a", "x"), { kind: "admitted", nodeId: 2 });
+Deno.test("an unused join token admits a node with the lowest free ID", () => {
+  assertEquals(redeem(new NodeMachine(STATE_PARTS), FIRST_USE), { kind: "admitted", nodeId: 2 });
+});
 
-  const restore = restored.restoreFromSnapshot(1);
-  for (const piece of original.createSnapshot(1)) restore.piece(piece);
-  restore.done();
+Deno.test("a used join token admits only the attempt that used it", () => {
+  for (const machine of statesAfterFirstUse()) {
+    assertEquals(redeem(machine, { ...FIRST_USE, attempt: "y" }), { kind: "used", nodeId: 2 });
+    assertEquals(redeem(machine, FIRST_USE), { kind: "admitted", nodeId: 2 });
+  }
+});
 
-  for (const machine of [original, restored]) {
-    assertEquals(redeem(machine, "a", "y"), { kind: "used", nodeId: 2 });
-    assertEquals(redeem(machine, "a", "x"), { kind: "admitted", nodeId: 2 });
-    assertEquals(redeem(machine, "b", "y"), { kind: "admitted", nodeId: 4 });
+Deno.test("a second join token does not hand out the ID of the first", () => {
+  for (const machine of statesAfterFirstUse()) {
+    assertEquals(redeem(machine, { tokenId: "b", attempt: "y" }), { kind: "admitted", nodeId: 4 });
   }
 });

@@ -1,18 +1,23 @@
 import { assertEquals } from "@std/assert";
 import { defaultNodeName } from "./init_settings.ts";
 
-Deno.test("defaultNodeName() returns the short host name, unless it is invalid or ambiguous", () => {
-  const cases: [address: string, hostname: string, expected: string | undefined][] = [
-    ["10.0.0.1", "db1", "db1"],
-    ["10.0.0.1", "db1.example.com", "db1"],
-    // Several nodes on loopback would share the host name.
-    ["127.0.0.1", "db1", undefined],
-    ["10.0.0.1", "localhost.localdomain", undefined],
-    // This looks like the default name of another node.
-    ["10.0.0.1", "node3", undefined],
-    ["10.0.0.1", "10.0.0.1", undefined],
-    ["10.0.0.1", "(none)", undefined],
-  ];
+const ADDRESS = { host: "10.0.0.1" };
 
-  for (const [host, hostname, expected] of cases) assertEquals(defaultNodeName({ host }, hostname), expected, hostname);
+Deno.test("defaultNodeName() returns the host name without its domain", () => {
+  assertEquals(defaultNodeName(ADDRESS, "db1"), "db1");
+  assertEquals(defaultNodeName(ADDRESS, "db1.example.com"), "db1");
+});
+
+Deno.test("defaultNodeName() has no name on loopback, where several nodes would share it", () => {
+  assertEquals(defaultNodeName({ host: "127.0.0.1" }, "db1"), undefined);
+});
+
+Deno.test("defaultNodeName() ignores a host name that looks like the numbered name of another node", () => {
+  assertEquals(defaultNodeName(ADDRESS, "node3"), undefined);
+});
+
+Deno.test("defaultNodeName() ignores a host name that is only a placeholder or an address", () => {
+  assertEquals(defaultNodeName(ADDRESS, "localhost.localdomain"), undefined);
+  assertEquals(defaultNodeName(ADDRESS, "(none)"), undefined);
+  assertEquals(defaultNodeName(ADDRESS, "10.0.0.1"), undefined);
 });
