@@ -1,10 +1,13 @@
 /**
- * Tests how the leader advances a scheduled job: a rolling restart or a switchover. Node 1 is the primary, nodes 2 and
- * 3 are standbys, and every job is due at 5 ms.
+ * Tests how the leader advances a scheduled job: a rolling restart or a switchover. Node 1 is the primary in epoch 1,
+ * where an epoch is the tenure of one primary. Nodes 2 and 3 are standbys.
+ *
+ * A job's next step is to wait, to update its progress, or to act. A rolling restart works through a queue of node IDs,
+ * and gives each node a numbered task. Before the primary's turn, the standbys "warm" their caches with its hot pages.
  *
  * @module
  */
-import { assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
@@ -12,117 +15,266 @@ import { applyAccepted, openState, sealingState } from "../../tests/kits/pg/clus
 import { alive, primaryReport, report } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import type { WarmingJson } from "../platform/http/schemas.ts";
-import { type JobView, membersToRestart, nextJobStep } from "./jobs.ts";
-import { applySchedule, dueJob, type JobAction, type RestartAction, type ScheduledJob } from "./schedule.ts";
+import { type JobStep, type JobView, membersToRestart, nextJobStep } from "./jobs.ts";
+import {
+  applySchedule,
+  dueJob,
+  type JobAction,
+  type JobProgress,
+  type RestartAction,
+  type ScheduledJob,
+} from "./schedule.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
 const RESTART_ALL: RestartAction = { kind: "restart", nodes: null, role: null, pending: false, inPlace: false };
 const SWITCHOVER: JobAction = { kind: "switchover", target: 2, from: 1 };
-const AN_HOUR_LATER = { nowMs: 3_600_000 };
+const MINUTE_MS = 60_000;
+const DUE_AT_MS = 5;
 
+/** A job that is due, but has not started. */
 function job(action: JobAction, overrides: Partial<ScheduledJob> = {}): ScheduledJob {
-  const { state: jobs } = applySchedule(
-    [],
-    { type: "add", request: { action, atMs: 5, createdAtMs: 0, author: "" } },
-    1,
-  );
+  const request = { action, atMs: DUE_AT_MS, createdAtMs: 0, author: "" };
+  const logIndex = 1;
+  const { state: jobs } = applySchedule([], { type: "add", request }, logIndex);
   return { ...present(jobs[0], "the job"), ...overrides };
 }
 
-/** What the leader sees: all nodes are healthy, except for the overrides of node 2's report. */
-function view(state = openState(), node2: Partial<AgentReport> = {}): JobView {
-  const reports = [primaryReport(), report(2, node2), report(3)];
-  const observations = new Map(reports.map((item, index) => [index + 1, alive(item)]));
-  return { state, nodes: [], nowMs: 5, observations, warmingOf: () => null };
+function runningRestart(progress: Partial<ScheduledJob>): ScheduledJob {
+  return job(RESTART_ALL, { state: "running", ...progress });
 }
 
-/** A view in which only node 3 reports cache warming, by default at 47 %. */
-function warming(status: Partial<WarmingJson>): JobView {
-  return { ...view(), warmingOf: (id) => id === 3 ? { state: "loading", share: 0.47, error: null, ...status } : null };
+interface ViewOptions {
+  readonly state?: ClusterState;
+  readonly nowMs?: number;
+  readonly node2?: Partial<AgentReport>;
+  readonly node2Config?: Partial<AgentReport["config"]>;
+  readonly node3Warming?: WarmingJson;
 }
 
-function config(overrides: Partial<AgentReport["config"]>): Partial<AgentReport> {
-  return { config: { ...report(2).config, ...overrides } };
+/** What the leader sees. By default, the job has just become due, all nodes are healthy, and none is warming. */
+function view({ state = openState(), nowMs = DUE_AT_MS, node2, node2Config, node3Warming }: ViewOptions = {}): JobView {
+  const config = { ...report(2).config, ...node2Config };
+  const reports = [primaryReport(), report(2, { config, ...node2 }), report(3)];
+  const observations = new Map(reports.map((item) => [item.id, alive(item)]));
+  return { state, nodes: [], nowMs, observations, warmingOf: (id) => id === 3 ? node3Warming ?? null : null };
 }
 
+const WARMING: WarmingJson = { state: "loading", share: 0.47, error: null };
+
+/** The state while node 2 has task 1, which is to restart. */
 const RESTART_REQUESTED = applyAccepted(openState(), { type: "task", id: 2, kind: "restart", inPlace: false, atMs: 0 });
-/** The state after node 2 has carried out or refused its restart. */
-const afterRestart = ({ done }: { done: boolean }): ClusterState =>
-  applyAccepted(RESTART_REQUESTED, { type: "fulfil", id: 2, number: 1, outcome: { done, why: "" } });
-/** A rolling restart in progress, with the IDs of the nodes that remain. */
-const running = (queue: number[], overrides = {}): ScheduledJob =>
-  job(RESTART_ALL, { state: "running", queue, ...overrides });
-const AWAITING_LOWER_LIMIT = view(openState(), config({ pendingPrimary: ["max_connections"] }));
-const FAILED = /"state":"failed"/;
 
-/** The pattern is matched against the JSON of the job's next step. */
-const CASES: readonly [name: string, job: ScheduledJob, view: JobView, nextStep: RegExp][] = [
-  ["restarts the primary last", job(RESTART_ALL), view(), /"queue":\[2,3,1\]/],
-  ["fails instead of starting an hour late", job(RESTART_ALL), { ...view(), ...AN_HOUR_LATER }, FAILED],
-  ["fails instead of continuing an hour late", running([2]), { ...view(), ...AN_HOUR_LATER }, FAILED],
-  ["does not start during a pause", job(SWITCHOVER), view(openState({ paused: true })), FAILED],
-  ["waits for a primary", job(SWITCHOVER), view(sealingState()), /"kind":"wait"/],
-  ["fails if failover is paused meanwhile", running([2]), view(openState({ paused: true })), FAILED],
-  [
-    "for standbys skips one that has become the primary",
-    running([1, 3], { action: { ...RESTART_ALL, role: "standby" } }),
-    view(),
-    /"queue":\[3\]/,
-  ],
-  [
-    "waits until each node knows what is pending",
-    job({ ...RESTART_ALL, pending: true }),
-    view(openState(), config({ isStale: true })),
-    /"kind":"wait"/,
-  ],
-  ["lets a standby warm up before the switchover", running([1]), warming({}), /"kind":"wait".* 40 %/],
-  ["waits for a standby's first result", running([1]), warming({ state: "unknown", share: null }), /"kind":"wait"/],
-  ["switches over once the standby's cache is loaded", running([1]), warming({ state: "loaded" }), /"restart"/],
-  ["does not wait for failed warming", running([1]), warming({ state: "unknown", error: "no" }), /"restart"/],
-  ["stops waiting for warming after a timeout", running([1]), { ...warming({}), nowMs: 400_000 }, /"restart"/],
-  ["does not count the wait for warming as being late", running([1]), { ...warming({}), nowMs: 800_000 }, /"restart"/],
-  ["restarts a standby while another warms up", running([2, 1]), warming({}), /"restart"/],
-  ["requests the restart of the first node in its queue", running([2, 3]), view(), /"restart","id":2/],
-  ["does not repeat a request under a new leader", running([2, 3]), view(RESTART_REQUESTED), /"kind":"wait"/],
-  [
-    "does not count an earlier restart",
-    running([2], { afterTask: 1 }),
-    view(afterRestart({ done: true })),
-    /"restart","id":2/,
-  ],
-  [
-    "waits until the node streams",
-    running([2, 3]),
-    view(afterRestart({ done: true }), { state: "starting" }),
-    /"kind":"wait"/,
-  ],
-  ["waits while another node is down", running([3]), view(openState(), { state: "stopped" }), /"kind":"wait"/],
-  ["continues with the next node", running([2, 3]), view(afterRestart({ done: true })), /"queue":\[3\].*"afterTask":1/],
-  ["fails if a node refuses to restart", running([2, 3]), view(afterRestart({ done: false })), FAILED],
-  [
-    "fails if a node cannot apply its settings",
-    running([2, 3]),
-    view(afterRestart({ done: true }), config({ fault: "no memory" })),
-    /failed.*no memory/,
-  ],
-  ["plans a second pass for lower limits", job({ ...RESTART_ALL, pending: true }), view(), /"hasSecondPass":true/],
-  ["waits for the lower limits", running([], { hasSecondPass: true }), AWAITING_LOWER_LIMIT, /"kind":"wait"/],
-  ["switches over", job(SWITCHOVER, { state: "running", epoch: 1 }), view(), /"switchover"/],
-  ["does not switch over twice", job(SWITCHOVER, { state: "running", epoch: 0 }), view(), FAILED],
-];
-
-for (const [name, scheduledJob, jobView, expected] of CASES) {
-  Deno.test(`a job ${name}`, async (t) => {
-    const step = nextJobStep(scheduledJob, jobView);
-    assertMatch(JSON.stringify(step), expected);
-    if (expected === FAILED) await assertWording(t, step);
-  });
+function afterTask1({ done }: { done: boolean }): ClusterState {
+  return applyAccepted(RESTART_REQUESTED, { type: "fulfil", id: 2, number: 1, outcome: { done, why: "" } });
 }
+
+const NODE_2_RESTARTED = afterTask1({ done: true });
+const NODE_2_REFUSED = afterTask1({ done: false });
+
+/** Asserts that a step updates the job, and returns the update. */
+function progressOf(step: JobStep): Partial<JobProgress> {
+  assert(step.kind === "update", `expected an update, got ${step.kind}`);
+  return step.progress;
+}
+
+/** Asserts that a step fails the job in the recorded words. */
+async function assertFails(t: Deno.TestContext, step: JobStep): Promise<void> {
+  assertEquals(progressOf(step).state, "failed");
+  await assertWording(t, step);
+}
+
+function assertRestartsNode(step: JobStep, id: number): void {
+  assertEquals(step, { kind: "restart", id, inPlace: false });
+}
+
+Deno.test("a job fails instead of starting an hour late", async (t) => {
+  const step = nextJobStep(job(RESTART_ALL), view({ nowMs: 60 * MINUTE_MS }));
+
+  await assertFails(t, step);
+});
+
+Deno.test("a job fails instead of continuing an hour late", async (t) => {
+  const step = nextJobStep(runningRestart({ queue: [2] }), view({ nowMs: 60 * MINUTE_MS }));
+
+  await assertFails(t, step);
+});
+
+Deno.test("a job does not start during a pause", async (t) => {
+  const step = nextJobStep(job(SWITCHOVER), view({ state: openState({ paused: true }) }));
+
+  await assertFails(t, step);
+});
+
+Deno.test("a job fails if failover is paused meanwhile", async (t) => {
+  const step = nextJobStep(runningRestart({ queue: [2] }), view({ state: openState({ paused: true }) }));
+
+  await assertFails(t, step);
+});
+
+Deno.test("a job waits for a primary", () => {
+  const duringFailover = sealingState();
+
+  const step = nextJobStep(job(SWITCHOVER), view({ state: duringFailover }));
+
+  assertEquals(step.kind, "wait");
+});
+
+Deno.test("a rolling restart queues the primary last", () => {
+  const step = nextJobStep(job(RESTART_ALL), view());
+
+  assertEquals(progressOf(step).queue, [2, 3, 1]);
+});
+
+Deno.test("a rolling restart begins with the first node in its queue", () => {
+  const step = nextJobStep(runningRestart({ queue: [2, 3] }), view());
+
+  assertRestartsNode(step, 2);
+});
+
+Deno.test("a rolling restart does not repeat a request, as a new leader might", () => {
+  const step = nextJobStep(runningRestart({ queue: [2, 3] }), view({ state: RESTART_REQUESTED }));
+
+  assertEquals(step.kind, "wait");
+});
+
+Deno.test("a rolling restart does not count a restart from before the node's turn", () => {
+  const turnBeganAfterTask1 = runningRestart({ queue: [2], afterTask: 1 });
+
+  const step = nextJobStep(turnBeganAfterTask1, view({ state: NODE_2_RESTARTED }));
+
+  assertRestartsNode(step, 2);
+});
+
+Deno.test("a rolling restart waits until the restarted node streams", () => {
+  const stillStarting = view({ state: NODE_2_RESTARTED, node2: { state: "starting" } });
+
+  const step = nextJobStep(runningRestart({ queue: [2, 3] }), stillStarting);
+
+  assertEquals(step.kind, "wait");
+});
+
+Deno.test("a rolling restart waits while another node is down", () => {
+  const step = nextJobStep(runningRestart({ queue: [3] }), view({ node2: { state: "stopped" } }));
+
+  assertEquals(step.kind, "wait");
+});
+
+Deno.test("a rolling restart begins the next node's turn after a restart", () => {
+  const step = nextJobStep(runningRestart({ queue: [2, 3] }), view({ state: NODE_2_RESTARTED }));
+
+  assertEquals(progressOf(step).queue, [3]);
+  assertEquals(progressOf(step).afterTask, 1);
+});
+
+Deno.test("a rolling restart fails if a node refuses to restart", async (t) => {
+  const step = nextJobStep(runningRestart({ queue: [2, 3] }), view({ state: NODE_2_REFUSED }));
+
+  await assertFails(t, step);
+});
+
+Deno.test("a rolling restart fails if a node cannot apply its settings", () => {
+  const faulty = view({ state: NODE_2_RESTARTED, node2Config: { fault: "no memory" } });
+
+  const step = nextJobStep(runningRestart({ queue: [2, 3] }), faulty);
+
+  assertEquals(progressOf(step).state, "failed");
+  assertMatch(progressOf(step).text ?? "", /no memory/);
+});
+
+Deno.test("a rolling restart of the standbys skips one that has become the primary", () => {
+  const ofStandbys = runningRestart({ queue: [1, 3], action: { ...RESTART_ALL, role: "standby" } });
+
+  const step = nextJobStep(ofStandbys, view());
+
+  assertEquals(progressOf(step).queue, [3]);
+});
+
+Deno.test("a rolling restart for pending settings waits until each node knows what is pending", () => {
+  const step = nextJobStep(job({ ...RESTART_ALL, pending: true }), view({ node2Config: { isStale: true } }));
+
+  assertEquals(step.kind, "wait");
+});
+
+Deno.test("a rolling restart for pending settings plans a second pass", () => {
+  const step = nextJobStep(job({ ...RESTART_ALL, pending: true }), view());
+
+  // A standby can lower a limit such as max_connections only after the primary, which restarts last.
+  assertEquals(progressOf(step).hasSecondPass, true);
+});
+
+Deno.test("a second pass waits until the primary has lowered its limits", () => {
+  const awaitingPrimary = view({ node2Config: { pendingPrimary: ["max_connections"] } });
+
+  const step = nextJobStep(runningRestart({ queue: [], hasSecondPass: true }), awaitingPrimary);
+
+  assertEquals(step.kind, "wait");
+});
+
+Deno.test("a standby restarts while another is warming", () => {
+  const step = nextJobStep(runningRestart({ queue: [2, 1] }), view({ node3Warming: WARMING }));
+
+  assertRestartsNode(step, 2);
+});
+
+Deno.test("the primary's restart waits while a standby is warming", () => {
+  const step = nextJobStep(runningRestart({ queue: [1] }), view({ node3Warming: WARMING }));
+
+  assert(step.kind === "wait");
+  // The progress of 47 % is rounded down to tens.
+  assertMatch(step.why, / 40 %/);
+});
+
+Deno.test("the primary's restart waits for a standby's first result of warming", () => {
+  const node3Warming: WarmingJson = { state: "unknown", share: null, error: null };
+
+  const step = nextJobStep(runningRestart({ queue: [1] }), view({ node3Warming }));
+
+  assertEquals(step.kind, "wait");
+});
+
+Deno.test("the primary restarts once the standby's cache is loaded", () => {
+  const step = nextJobStep(runningRestart({ queue: [1] }), view({ node3Warming: { ...WARMING, state: "loaded" } }));
+
+  assertRestartsNode(step, 1);
+});
+
+Deno.test("the primary restarts if warming has failed", () => {
+  const node3Warming: WarmingJson = { ...WARMING, state: "unknown", error: "no" };
+
+  const step = nextJobStep(runningRestart({ queue: [1] }), view({ node3Warming }));
+
+  assertRestartsNode(step, 1);
+});
+
+Deno.test("the primary restarts if warming takes more than five minutes", () => {
+  const step = nextJobStep(runningRestart({ queue: [1] }), view({ node3Warming: WARMING, nowMs: 6 * MINUTE_MS }));
+
+  assertRestartsNode(step, 1);
+});
+
+Deno.test("the wait for warming does not count towards the ten minutes that a job may be late", () => {
+  const step = nextJobStep(runningRestart({ queue: [1] }), view({ node3Warming: WARMING, nowMs: 14 * MINUTE_MS }));
+
+  assertRestartsNode(step, 1);
+});
+
+Deno.test("a switchover job switches over in the epoch in which it started", () => {
+  const step = nextJobStep(job(SWITCHOVER, { state: "running", epoch: 1 }), view());
+
+  assertEquals(step.kind, "switchover");
+});
+
+Deno.test("a switchover job does not switch over again in a later epoch", async (t) => {
+  const step = nextJobStep(job(SWITCHOVER, { state: "running", epoch: 0 }), view());
+
+  await assertFails(t, step);
+});
 
 Deno.test("membersToRestart() selects the members that meet all conditions", () => {
-  const jobView = view(openState(), config({ pendingRestart: ["shared_buffers"] }));
-  const select = (conditions: Partial<RestartAction>) => membersToRestart({ ...RESTART_ALL, ...conditions }, jobView);
+  const onlyNode2Pending = view({ node2Config: { pendingRestart: ["shared_buffers"] } });
+  const select = (conditions: Partial<RestartAction>): number[] =>
+    membersToRestart({ ...RESTART_ALL, ...conditions }, onlyNode2Pending);
 
   assertEquals(select({ role: "standby" }), [2, 3]);
   assertEquals(select({ role: "primary" }), [1]);
@@ -131,9 +283,11 @@ Deno.test("membersToRestart() selects the members that meet all conditions", () 
 });
 
 Deno.test("dueJob() returns no job before its time", () => {
-  assertEquals(dueJob([job(RESTART_ALL)], 4), null);
+  assertEquals(dueJob([job(RESTART_ALL)], DUE_AT_MS - 1), null);
 });
 
 Deno.test("dueJob() returns the running job instead of starting another", () => {
-  assertEquals(dueJob([job(RESTART_ALL), running([2])], 5), running([2]));
+  const running = runningRestart({ queue: [2] });
+
+  assertEquals(dueJob([job(RESTART_ALL), running], DUE_AT_MS), running);
 });

@@ -1,20 +1,43 @@
 /**
  * Tests the HTTP routes for failover, switchover and restarts on a single witness: a real node without PostgreSQL.
+ * `withNode()` starts it as node 1, and `ask()` sends it a request. The cluster has no database yet.
  *
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
-import { type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
+import {
+  type ApiTestNode,
+  type ApiTestResponse,
+  type TestJson,
+  withNode,
+} from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("before bootstrap, GET /v1/explain reports an uninitialized cluster and the failover history is empty", (t) =>
-  withNode(async ({ ask: request }) => {
-    const explain = await request("GET", "/v1/explain");
-    const text = (explain.body.explanations as TestJson[])[0]?.text;
-    await assertWording(t, text);
-    assertEquals([explain.status, explain.body], [200, {
+function assertRefused(response: ApiTestResponse, status: number, code: string): void {
+  assertEquals(response.status, status, JSON.stringify(response.body));
+  assertEquals(response.body.code, code);
+}
+
+/** Asserts that the response to a pause or resume, and both routes that report the state, agree on `paused`. */
+async function assertPausedState({ ask }: ApiTestNode, response: ApiTestResponse, paused: boolean): Promise<void> {
+  assertEquals(response.status, 200);
+  assertEquals(response.body, { paused });
+  for (const path of ["/v1/cluster", "/v1/explain"]) {
+    const { body } = await ask("GET", path);
+    assertEquals(body.paused, paused, path);
+  }
+}
+
+Deno.test("GET /v1/explain reports a cluster without a database as uninitialized", (t) =>
+  withNode(async ({ ask }) => {
+    const { status, body } = await ask("GET", "/v1/explain");
+
+    const [explanation] = body.explanations as TestJson[];
+    await assertWording(t, explanation?.text);
+    assertEquals(status, 200);
+    assertEquals(body, {
       service: null,
       phase: "uninitialized",
       epoch: 0,
@@ -23,68 +46,88 @@ Deno.test("before bootstrap, GET /v1/explain reports an uninitialized cluster an
       sync_rules: [],
       min_promotion_position: null,
       next_action: null,
-      explanations: [{ node_id: null, code: "bootstrap", text }],
+      explanations: [{ node_id: null, code: "bootstrap", text: explanation?.text }],
       nodes: [],
-    }]);
-
-    const history = await request("GET", "/v1/failover/history");
-    assertEquals([history.status, history.body], [200, { history: [] }]);
+    });
   }));
 
-Deno.test("POST /v1/pause and /v1/resume change the paused state that the API reports", () =>
-  withNode(async ({ ask: request }) => {
-    const steps = [
-      ["/v1/pause", true],
-      // Pausing is idempotent.
-      ["/v1/pause", true],
-      ["/v1/resume", false],
-    ] as const;
+Deno.test("GET /v1/failover/history is empty without a database", () =>
+  withNode(async ({ ask }) => {
+    const { status, body } = await ask("GET", "/v1/failover/history");
 
-    for (const [path, paused] of steps) {
-      const response = await request("POST", path, {});
-      assertEquals([response.status, response.body], [200, { paused }], path);
-      assertEquals((await request("GET", "/v1/cluster")).body.paused, paused);
-      assertEquals((await request("GET", "/v1/explain")).body.paused, paused);
-    }
+    assertEquals(status, 200);
+    assertEquals(body, { history: [] });
+  }));
+
+Deno.test("POST /v1/pause pauses the cluster", () =>
+  withNode(async (node) => {
+    const response = await node.ask("POST", "/v1/pause", {});
+
+    await assertPausedState(node, response, true);
+  }));
+
+Deno.test("POST /v1/pause is idempotent", () =>
+  withNode(async (node) => {
+    await node.ask("POST", "/v1/pause", {});
+
+    const response = await node.ask("POST", "/v1/pause", {});
+
+    await assertPausedState(node, response, true);
+  }));
+
+Deno.test("POST /v1/resume ends a pause", () =>
+  withNode(async (node) => {
+    await node.ask("POST", "/v1/pause", {});
+
+    const response = await node.ask("POST", "/v1/resume", {});
+
+    await assertPausedState(node, response, false);
   }));
 
 Deno.test("PUT /v1/synchronous-mode changes the mode that GET /v1/explain reports", () =>
-  withNode(async ({ ask: request }) => {
+  withNode(async ({ ask }) => {
     for (const mode of ["strict", "off", "quorum"]) {
-      const response = await request("PUT", "/v1/synchronous-mode", { mode });
-      assertEquals([response.status, response.body], [200, { mode }]);
-      assertEquals((await request("GET", "/v1/explain")).body.mode, mode);
+      const change = await ask("PUT", "/v1/synchronous-mode", { mode });
+      const explain = await ask("GET", "/v1/explain");
+
+      assertEquals(change.status, 200);
+      assertEquals(change.body, { mode });
+      assertEquals(explain.body.mode, mode);
     }
   }));
 
 Deno.test("POST /v1/switchover is refused without a primary", (t) =>
-  withNode(async ({ ask: request }) => {
+  withNode(async ({ ask }) => {
     for (const body of [{}, { target: 1 }]) {
-      const response = await request("POST", "/v1/switchover", body);
-      assertEquals([response.status, response.body.code], [409, "conflict"]);
+      const response = await ask("POST", "/v1/switchover", body);
+
+      assertRefused(response, 409, "conflict");
       await assertWording(t, response.body.detail);
     }
   }));
 
 Deno.test("POST /v1/failover is refused without a database, even if data loss is allowed", (t) =>
-  withNode(async ({ ask: request }) => {
+  withNode(async ({ ask }) => {
     for (const body of [{}, { target: 1, allow_data_loss: true }]) {
-      const response = await request("POST", "/v1/failover", body);
-      assertEquals([response.status, response.body.code], [409, "conflict"]);
+      const response = await ask("POST", "/v1/failover", body);
+
+      assertRefused(response, 409, "conflict");
       await assertWording(t, response.body.detail);
     }
-    assertEquals((await request("GET", "/v1/failover/history")).body, { history: [] });
+    const history = await ask("GET", "/v1/failover/history");
+    assertEquals(history.body, { history: [] });
   }));
 
 Deno.test("PUT /v1/nodes/:id/tags returns 404 for a witness", (t) =>
-  withNode(async ({ ask: request }) => {
-    const response = await request("PUT", "/v1/nodes/1/tags", { nofailover: true });
-    assertEquals([response.status, response.body.code], [404, "not_found"]);
+  withNode(async ({ ask }) => {
+    const response = await ask("PUT", "/v1/nodes/1/tags", { nofailover: true });
+
+    assertRefused(response, 404, "not_found");
     await assertWording(t, response.body.detail);
   }));
 
 Deno.test("a malformed request gets 400, with the name of the invalid field", () =>
-  withNode(async ({ ask: request }) => {
+  withNode(async ({ ask }) => {
     const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
       ["POST", "/v1/switchover", { target: "2" }, /^target: /],
       ["POST", "/v1/switchover", { target: 0 }, /^target: /],
@@ -102,28 +145,36 @@ Deno.test("a malformed request gets 400, with the name of the invalid field", ()
     ];
 
     for (const [method, path, body, detail] of cases) {
-      const response = await request(method, path, body);
-      assertEquals([response.status, response.body.code], [400, "bad_request"], `${path} ${JSON.stringify(body)}`);
+      const response = await ask(method, path, body);
+
+      assertRefused(response, 400, "bad_request");
       assertMatch(String(response.body.detail), detail);
     }
   }));
 
-Deno.test("a GET on an operation's route gets 405, and changes nothing", () =>
-  withNode(async ({ ask: request }) => {
-    for (const path of ["/v1/switchover", "/v1/failover", "/v1/pause", "/v1/resume", "/v1/synchronous-mode"]) {
-      const response = await request("GET", path);
-      assertEquals([response.status, response.body.code], [405, "method_not_allowed"]);
-    }
+Deno.test("a GET on an operation's route gets 405 instead of running it", () =>
+  withNode(async ({ ask }) => {
+    // The pause is last, so that a resume cannot undo it.
+    for (const path of ["/v1/switchover", "/v1/failover", "/v1/synchronous-mode", "/v1/resume", "/v1/pause"]) {
+      const response = await ask("GET", path);
 
-    assertEquals((await request("GET", "/v1/cluster")).body.paused, false);
+      assertRefused(response, 405, "method_not_allowed");
+    }
+    const cluster = await ask("GET", "/v1/cluster");
+    assertEquals(cluster.body.paused, false);
   }));
 
-Deno.test("GET /v1/restart refuses the only node, and returns 404 for an unknown one", (t) =>
-  withNode(async ({ ask: request }) => {
-    const onlyNode = await request("GET", "/v1/restart");
-    assertEquals([onlyNode.status, onlyNode.body.code], [409, "conflict"]);
-    await assertWording(t, onlyNode.body.detail);
+Deno.test("GET /v1/restart says that the only node cannot restart without losing the quorum", (t) =>
+  withNode(async ({ ask }) => {
+    const response = await ask("GET", "/v1/restart");
 
-    const unknown = await request("GET", "/v1/restart?node=7");
-    assertEquals([unknown.status, unknown.body.code], [404, "not_found"]);
+    assertRefused(response, 409, "conflict");
+    await assertWording(t, response.body.detail);
+  }));
+
+Deno.test("GET /v1/restart returns 404 for an unknown node", () =>
+  withNode(async ({ ask }) => {
+    const response = await ask("GET", "/v1/restart?node=7");
+
+    assertRefused(response, 404, "not_found");
   }));

@@ -1,3 +1,5 @@
+// Tests the replicated list of scheduled jobs. A job's ID is the index of the log entry that added it.
+
 import { assertEquals } from "@std/assert";
 import { applyTo } from "../../tests/kits/server/node_kit.ts";
 import { STATE_PARTS } from "../node.ts";
@@ -10,48 +12,70 @@ function apply(machine: NodeMachine, command: ScheduleCommand): string {
 }
 
 /** The command that schedules a switchover for `atMs`, or for now if that is null. */
-function add(atMs: number | null): ScheduleCommand {
+function add({ atMs }: { atMs: number | null }): ScheduleCommand {
   return {
     type: "add",
     request: { action: { kind: "switchover", target: null, from: null }, atMs, createdAtMs: 0, author: "" },
   };
 }
 
-Deno.test("the schedule rejects the second of two conflicting commands", () => {
-  const start: ScheduleCommand = { type: "update", id: 1, revision: 0, progress: { state: "running" } };
-  const cancel: ScheduleCommand = { type: "cancel", id: 1, atMs: 0 };
-  const conflictingPairs = [[start, cancel], [cancel, start], [start, start], [start, add(null)], [
-    add(null),
-    add(null),
-  ]];
+const START_JOB_1: ScheduleCommand = { type: "update", id: 1, revision: 0, progress: { state: "running" } };
+const CANCEL_JOB_1: ScheduleCommand = { type: "cancel", id: 1, atMs: 0 };
+const ADD_IMMEDIATE_JOB = add({ atMs: null });
 
-  for (const pair of conflictingPairs) {
+const CONFLICTS = [
+  { name: "a job that has started cannot be cancelled", first: START_JOB_1, second: CANCEL_JOB_1 },
+  { name: "a job that was cancelled cannot start", first: CANCEL_JOB_1, second: START_JOB_1 },
+  { name: "a job cannot start twice", first: START_JOB_1, second: START_JOB_1 },
+  { name: "an immediate job cannot be added while a job runs", first: START_JOB_1, second: ADD_IMMEDIATE_JOB },
+  { name: "an immediate job cannot be added while another waits", first: ADD_IMMEDIATE_JOB, second: ADD_IMMEDIATE_JOB },
+];
+
+for (const { name, first, second } of CONFLICTS) {
+  Deno.test(name, () => {
     const machine = new NodeMachine(STATE_PARTS);
-    // The first command creates job 1.
-    const results = [add(5), ...pair].map((command) => apply(machine, command));
-    assertEquals(results, ["done", "done", "conflict"]);
+    assertEquals(apply(machine, add({ atMs: 5 })), "done");
+    assertEquals(apply(machine, first), "done");
+
+    const result = apply(machine, second);
+
+    assertEquals(result, "conflict");
+  });
+}
+
+/** A schedule that was offered job 1, then 48 jobs that were cancelled at once, and then 50 more. */
+function overfilledSchedule(): NodeMachine {
+  const machine = new NodeMachine(STATE_PARTS);
+  apply(machine, add({ atMs: 1 }));
+  for (let atMs = 2; atMs < 50; atMs++) {
+    apply(machine, add({ atMs }));
+    apply(machine, { type: "cancel", id: machine.getLastAppliedIndex(), atMs });
   }
+  for (let atMs = 50; atMs < 100; atMs++) apply(machine, add({ atMs }));
+  return machine;
+}
+
+Deno.test("the schedule holds at most 20 waiting and 20 ended jobs", () => {
+  const jobs = overfilledSchedule().get(SCHEDULE);
+
+  assertEquals(jobs.filter(({ state }) => state === "waiting").length, 20);
+  assertEquals(jobs.filter(({ state }) => state !== "waiting").length, 20);
 });
 
-Deno.test("the schedule is bounded, keeps its oldest waiting job, and survives a snapshot", () => {
-  const machine = new NodeMachine(STATE_PARTS);
-  // Try to add 99 jobs, and cancel the 2nd to the 49th. A job's ID is the index of its log entry.
-  for (let atMs = 1; atMs < 100; atMs++) {
-    apply(machine, add(atMs));
-    if (atMs > 1 && atMs < 50) {
-      apply(machine, { type: "cancel", id: machine.getLastAppliedIndex(), atMs });
-    }
-  }
+Deno.test("a full schedule keeps its oldest waiting job", () => {
+  const [oldest] = overfilledSchedule().get(SCHEDULE);
 
-  // At most 20 waiting and 20 finished jobs are kept.
-  const jobs = machine.get(SCHEDULE);
-  assertEquals(jobs.length, 40);
-  assertEquals(jobs[0]?.id, 1);
+  assertEquals(oldest?.id, 1);
+});
 
+Deno.test("the schedule survives a snapshot", () => {
+  const original = overfilledSchedule();
+  const index = original.getLastAppliedIndex();
   const restored = new NodeMachine(STATE_PARTS);
-  const index = machine.getLastAppliedIndex();
-  const restore = restored.restoreFromSnapshot(index);
-  for (const piece of machine.createSnapshot(index)) restore.piece(piece);
-  restore.done();
-  assertEquals(restored.get(SCHEDULE), machine.get(SCHEDULE));
+
+  const restoring = restored.restoreFromSnapshot(index);
+  for (const piece of original.createSnapshot(index)) restoring.piece(piece);
+  restoring.done();
+
+  assertEquals(restored.get(SCHEDULE), original.get(SCHEDULE));
 });

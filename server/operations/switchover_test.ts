@@ -1,4 +1,7 @@
+// Tests how the outcome of a switchover is judged. An epoch is the tenure of one primary; node 1 has the first.
+
 import { assertThrows } from "@std/assert";
+import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import { applyAccepted, grantCommand, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
@@ -6,19 +9,31 @@ import { refuseSamePrimary } from "./switchover.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("refuseSamePrimary() throws with the cause if a switchover ends with the old primary", async (t) => {
-  // A switchover from node 1 chooses node 2, which then fails to start accepting connections.
-  const switching = attemptCommand({ attempt: { kind: "planned", target: null }, reason: "switchover" });
-  const failing = attemptCommand({
+const EPOCH_BEFORE_SWITCHOVER = 1;
+
+/** A switchover has chosen node 2, which has then failed to start accepting connections. */
+function stateAfterFailedPromotion(): ClusterState {
+  const beginSwitchover = attemptCommand({ attempt: { kind: "planned", target: null }, reason: "switchover" });
+  const grantEpoch2ToNode2 = grantCommand();
+  const giveUpOnNode2 = attemptCommand({
     epoch: 3,
     expected: { kind: "granted", epoch: 2 },
     reason: "open_failed",
     detail: { kind: "open_failed", member: 2, text: "No room" },
   });
-  const state = applyAccepted(openState(), switching, grantCommand(), failing);
+  return applyAccepted(openState(), beginSwitchover, grantEpoch2ToNode2, giveUpOnNode2);
+}
 
-  await assertWording(t, assertThrows(() => refuseSamePrimary(state, 1, { primary: 1 }), Error).message);
+Deno.test("refuseSamePrimary() throws with the cause if a switchover ends with the old primary", async (t) => {
+  const state = stateAfterFailedPromotion();
 
-  // Any other primary counts as success.
-  refuseSamePrimary(state, 1, { primary: 3 });
+  const error = assertThrows(() => refuseSamePrimary(state, EPOCH_BEFORE_SWITCHOVER, { primary: 1 }), Error);
+
+  await assertWording(t, error.message);
+});
+
+Deno.test("refuseSamePrimary() accepts any other primary, even if it was not the first choice", () => {
+  const state = stateAfterFailedPromotion();
+
+  refuseSamePrimary(state, EPOCH_BEFORE_SWITCHOVER, { primary: 3 });
 });
