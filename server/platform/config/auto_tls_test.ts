@@ -1,5 +1,6 @@
+// Tests which certificate each of a node's three listeners uses: Raft, PostgreSQL and the HTTP API.
+
 import { assert, assertEquals } from "@std/assert";
-import { present } from "../../../base/errors.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { loadSettingTexts, type SettingTexts } from "./setting_texts.ts";
 
@@ -8,28 +9,54 @@ const assertWording = wordingOf(import.meta.url);
 /** The certificate that pgraft generates. */
 const GENERATED = "/var/lib/pgraft/tls/node.crt";
 const NODE = { "node.id": "1", "cluster.members": "1@10.0.0.1:7400" };
-const OPERATOR_CERTIFICATE = { "raft.tls_cert": "/c", "raft.tls_key": "/k", "raft.tls_ca": "/a" };
 
-Deno.test("Raft and PostgreSQL use a generated certificate, unless the node is on loopback or configured otherwise", async () => {
-  const cases: [SettingTexts, [raft: string | null, postgresql: string | null, api: string | null]][] = [
-    [{}, [GENERATED, GENERATED, null]],
-    [{ "api.auto_tls": "true" }, [GENERATED, GENERATED, GENERATED]],
-    [{ "cluster.members": "1@127.0.0.1:7400" }, [null, null, null]],
-    [{ "raft.auto_tls": "false" }, [null, null, null]],
-    [{ "postgresql.auto_tls": "false" }, [GENERATED, null, null]],
-    [OPERATOR_CERTIFICATE, ["/c", "/c", null]],
-  ];
-  for (const [settings, expected] of cases) {
-    const loaded = await loadSettingTexts({ ...NODE, ...settings });
-    assert(loaded.ok);
-    const { raft, postgresql, api } = loaded.config;
-    assertEquals([raft.tlsCert, postgresql.tlsCert, api.tlsCert], expected);
-  }
+/** The path of each listener's certificate, or null if it has no TLS. */
+async function certificatesWith(settings: SettingTexts): Promise<Record<string, string | null>> {
+  const loaded = await loadSettingTexts({ ...NODE, ...settings });
+  assert(loaded.ok);
+  const { raft, postgresql, api } = loaded.config;
+  return { raft: raft.tlsCert, postgresql: postgresql.tlsCert, api: api.tlsCert };
+}
+
+Deno.test("Raft and PostgreSQL use the generated certificate by default", async () => {
+  const certificates = await certificatesWith({});
+
+  assertEquals(certificates, { raft: GENERATED, postgresql: GENERATED, api: null });
+});
+
+Deno.test("api.auto_tls lets the API use the generated certificate too", async () => {
+  const certificates = await certificatesWith({ "api.auto_tls": "true" });
+
+  assertEquals(certificates, { raft: GENERATED, postgresql: GENERATED, api: GENERATED });
+});
+
+Deno.test("a node on loopback uses no certificate", async () => {
+  const certificates = await certificatesWith({ "cluster.members": "1@127.0.0.1:7400" });
+
+  assertEquals(certificates, { raft: null, postgresql: null, api: null });
+});
+
+Deno.test("raft.auto_tls = false turns off TLS for PostgreSQL too", async () => {
+  const certificates = await certificatesWith({ "raft.auto_tls": "false" });
+
+  assertEquals(certificates, { raft: null, postgresql: null, api: null });
+});
+
+Deno.test("postgresql.auto_tls = false turns off TLS only for PostgreSQL", async () => {
+  const certificates = await certificatesWith({ "postgresql.auto_tls": "false" });
+
+  assertEquals(certificates, { raft: GENERATED, postgresql: null, api: null });
+});
+
+Deno.test("PostgreSQL uses an operator's certificate for Raft too", async () => {
+  const certificates = await certificatesWith({ "raft.tls_cert": "/c", "raft.tls_key": "/k", "raft.tls_ca": "/a" });
+
+  assertEquals(certificates, { raft: "/c", postgresql: "/c", api: null });
 });
 
 Deno.test("api.auto_tls is rejected if there is no certificate to use", async (t) => {
   const loaded = await loadSettingTexts({ ...NODE, "raft.auto_tls": "false", "api.auto_tls": "true" });
 
   assert(!loaded.ok);
-  await assertWording(t, present(loaded.errors[0]?.message, "the message"));
+  await assertWording(t, loaded.errors[0]?.message);
 });

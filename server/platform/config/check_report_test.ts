@@ -1,5 +1,5 @@
 // Tests the report of the configuration check and the help text. "hunter2" stands for a secret.
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { configFrom, loadFrom, MINIMAL_ARGS, TEST_FILE } from "../../../tests/kits/server/config/config_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { settingsHelp } from "./help.ts";
@@ -30,22 +30,32 @@ const SOURCES = {
   args: MINIMAL_ARGS,
 };
 
-Deno.test("formatCheckReport() shows each value with its source, and hides secrets", async (t) => {
-  const report = formatCheckReport(await loadFrom(SOURCES)).replaceAll(/ +;/g, " ;").replaceAll(TEST_FILE, "FILE");
-  const lines = [
-    "id = 1 ; --node-id",
-    "join = ; default",
-    "election_timeout = 90s ; env PGRAFT_RAFT_ELECTION_TIMEOUT",
-    'superuser = "a ; b" ; FILE:4',
-    "work_mem = 4MB ; FILE:6",
-    "password_encryption = scram-sha-256 ; FILE:9",
-  ];
+/** The report for `SOURCES`, without the padding before its comments, and with FILE for the file's path. */
+async function compactReport(): Promise<string> {
+  return formatCheckReport(await loadFrom(SOURCES)).replaceAll(/ +;/g, " ;").replaceAll(TEST_FILE, "FILE");
+}
 
-  for (const line of lines) assertStringIncludes(report, `\n${line}`);
-  assert(!report.includes("hunter2"));
+Deno.test("formatCheckReport() shows each value with its source", async () => {
+  const report = await compactReport();
 
-  const explained = report.split("\n").filter((line) => /^name = node1 |^;.*FILE:/.test(line));
-  await assertWording(t, explained);
+  assertStringIncludes(report, "\nid = 1 ; --node-id");
+  assertStringIncludes(report, "\njoin = ; default");
+  assertStringIncludes(report, "\nelection_timeout = 90s ; env PGRAFT_RAFT_ELECTION_TIMEOUT");
+  assertStringIncludes(report, '\nsuperuser = "a ; b" ; FILE:4');
+  assertStringIncludes(report, "\nwork_mem = 4MB ; FILE:6");
+  assertStringIncludes(report, "\npassword_encryption = scram-sha-256 ; FILE:9");
+});
+
+Deno.test("formatCheckReport() hides secrets", async () => {
+  assertNotMatch(await compactReport(), /hunter2/);
+});
+
+Deno.test("formatCheckReport() explains the values that are derived, hidden or ignored", async (t) => {
+  const lines = (await compactReport()).split("\n");
+
+  const derivedName = lines.filter((line) => line.startsWith("name = node1 "));
+  const commentsOnFile = lines.filter((line) => line.startsWith(";") && line.includes("FILE:"));
+  await assertWording(t, [...derivedName, ...commentsOnFile]);
 });
 
 Deno.test("formatCheckReport() returns a valid file that yields the same configuration", async () => {
@@ -55,23 +65,33 @@ Deno.test("formatCheckReport() returns a valid file that yields the same configu
   assertEquals(await configFrom({ files: { [TEST_FILE]: report } }), await configFrom(sources));
 });
 
-Deno.test("formatCheckReport() lists errors and warnings and counts the errors", async (t) => {
-  const withOneError = await loadFrom({ args: [...MINIMAL_ARGS, "--log-level=loud", "--daemonize"] });
-  await assertWording(t, formatCheckReport(withOneError));
+Deno.test("formatCheckReport() does not count a warning as an error", async (t) => {
+  // --daemonize has no effect, which causes a warning.
+  const result = await loadFrom({ args: [...MINIMAL_ARGS, "--log-level=loud", "--daemonize"] });
 
-  const withTwoErrors = await loadFrom({ args: [...MINIMAL_ARGS, "--log-level=loud", "--log-format=x"] });
-  await assertWording(t, formatCheckReport(withTwoErrors));
+  await assertWording(t, formatCheckReport(result));
 });
 
-Deno.test("settingsHelp() shows the flag, variable and allowed values of every setting", async (t) => {
-  const help = settingsHelp();
-  for (const { flag, variable, definition } of KNOWN_SETTINGS) {
-    for (const part of [`  ${flag} `, variable, definition.help, definition.type.allowed]) {
-      assert(help.includes(part), `${part} must appear in the help`);
-    }
-  }
+Deno.test("formatCheckReport() lists every error", async (t) => {
+  const result = await loadFrom({ args: [...MINIMAL_ARGS, "--log-level=loud", "--log-format=x"] });
 
-  const firstLogSetting = help.match(/^\[log\]\n[^]*?PGRAFT_LOG_LEVEL$/m);
+  await assertWording(t, formatCheckReport(result));
+});
+
+Deno.test("settingsHelp() describes every setting", () => {
+  const help = settingsHelp();
+
+  for (const { flag, variable, definition } of KNOWN_SETTINGS) {
+    assertStringIncludes(help, `  ${flag} `);
+    assertStringIncludes(help, variable);
+    assertStringIncludes(help, definition.help);
+    assertStringIncludes(help, definition.type.allowed);
+  }
+});
+
+Deno.test("settingsHelp() lays out a setting under its section's header", async (t) => {
+  const [firstLogSetting] = settingsHelp().match(/^\[log\]\n[^]*?PGRAFT_LOG_LEVEL$/m) ?? [];
+
   assert(firstLogSetting);
-  await assertWording(t, firstLogSetting[0]);
+  await assertWording(t, firstLogSetting);
 });

@@ -1,5 +1,7 @@
-// Tests the errors and warnings for an invalid configuration. Their texts are compared with snapshots.
-import { assert, assertEquals } from "@std/assert";
+// Tests the errors and warnings for an invalid configuration. Their texts are compared with snapshots. "hunter2" stands
+// for a secret. `MINIMAL_ARGS` configure node 1 as the only member, with Raft on 127.0.0.1:7400.
+
+import { assert, assertEquals, assertNotMatch } from "@std/assert";
 import { MINIMAL_ARGS, problemsFrom, TEST_FILE } from "../../../tests/kits/server/config/config_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { loadConfiguration } from "./load.ts";
@@ -7,6 +9,7 @@ import { formatConfigProblem } from "./sources.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+/** Nearly every setting here is misspelled, invalid, repeated or in conflict with another. */
 const EVERYTHING_WRONG = `raft_node_id = 0
 [node]
 nam = x
@@ -40,125 +43,196 @@ work-mem = 4MB
 level = info
 `;
 
-Deno.test("loadConfiguration() reports all errors at once, each with its source", async (t) => {
-  const { errors, warnings } = await problemsFrom({
-    files: { [TEST_FILE]: EVERYTHING_WRONG },
-    env: { PGRAFT_LOG_LEVEL: "loud", PGRAFT_ROUTR_READ_ONLY: "x", PGRAFT_SOMETHING_ELSE: "x" },
-    args: ["--raft-election-timout", "1s", "extra", "--set", "x", "--api-listen"],
-  });
+const WRONG_SOURCES = {
+  files: { [TEST_FILE]: EVERYTHING_WRONG },
+  env: { PGRAFT_LOG_LEVEL: "loud", PGRAFT_ROUTR_READ_ONLY: "x", PGRAFT_SOMETHING_ELSE: "x" },
+  args: ["--raft-election-timout", "1s", "extra", "--set", "x", "--api-listen"],
+};
 
-  assertEquals([errors.length, warnings.length], [25, 2]);
-  assert(!errors.join().includes("hunter2"));
+Deno.test("loadConfiguration() reports all errors at once, each with its source", async (t) => {
+  const { errors, warnings } = await problemsFrom(WRONG_SOURCES);
+
+  assertEquals(errors.length, 25);
+  assertEquals(warnings.length, 2, "unknown variables are only warnings");
   await assertWording(t, { errors, warnings });
 });
 
-/** Flags that are added to a minimal valid configuration, and the number of errors that they cause. */
-const EXTRA_FLAGS: readonly (readonly [args: string[], errorCount: number])[] = [
-  [[], 0],
-  [["--raft-heartbeat-interval=400ms"], 1],
-  [["--raft-heartbeat-interval=333ms"], 0],
-  [["--raft-listen=127.0.0.1:9", "--raft-port=7400"], 2],
-  [["--raft-node-id=1"], 0],
-  [["--raft-node-id=2"], 1],
-  [["--http-port=70000"], 1],
-  [["--cluster-join=10.0.0.1:7400"], 1],
-  [["--raft-advertise=127.0.0.1:7401"], 1],
-  [["--api-listen=0.0.0.0:7400"], 1],
-  [["--api-listen=127.0.0.1:6000"], 1],
-  [["--api-listen=127.0.0.1:6000", "--api-advertise=127.0.0.1:8008"], 0],
-  [["--postgresql-listen=127.0.0.1:6000", "--router-read-only="], 0],
-  [["--api-listen=127.0.0.2:7400"], 0],
-  [["--router-read-only=", "--router-read-write=127.0.0.1:7433"], 0],
-  [["--api-tls-key=/k"], 1],
-  [["--api-tls-key=/k", "--api-tls-cert=/c"], 0],
-  [["--api-tls-verify-clients=true"], 1],
-  [["--api-tls-verify-clients=true", "--api-tls-key=/k", "--api-tls-cert=/c"], 1],
-  [["--raft-tls-ca=/ca", "--raft-tls-key=/k", "--raft-tls-cert=/c"], 0],
-  [["--raft-tls-cert=/c"], 1],
-  [["--postgresql-tls-ca=/ca", "--postgresql-tls-key=/k"], 1],
-  [["--postgresql-first-user-password-file=/p"], 1],
-  [["--api-tls-key=-----BEGIN"], 1],
-  [["--api-token-file=/t", "--api-route-token-file=/t"], 1],
-  [["--api-token-file=/t", "--api-route-token-file=/r"], 0],
-  [["--postgresql-data-dir=/var/lib"], 1],
-  [["--postgresql-data-dir=/var/li"], 0],
-  [["--postgresql-managed"], 0],
-  [["--postgresql-managed", "false", "--log-level", "debug"], 0],
-  [["--postgresql-managed", "nope"], 1],
-  [["--log-level"], 1],
-  [["--log-level", "--log-format=json"], 1],
-  [["-x"], 1],
-  [["--"], 1],
-  [["--config"], 1],
-  [["--config=/nowhere"], 1],
-  [["--config=/a", "--config=/b"], 2],
-  [["--set", "raft.electoin_timeout=1s"], 1],
-  [["--set", "quite.unheard_of_key=1"], 1],
-  [["--set", "postgresql.parameters.a=1\n2"], 1],
-  [["--set", "log.level=info", "--set", "log.level=debug"], 1],
+Deno.test("loadConfiguration() shows no secret in its errors", async () => {
+  const { errors } = await problemsFrom(WRONG_SOURCES);
+
+  assertNotMatch(errors.join(), /hunter2/);
+});
+
+/** Flags that are valid in addition to `MINIMAL_ARGS`. */
+const ACCEPTED_FLAGS: Record<string, string[]> = {
+  "the minimal flags alone": [],
+  "a heartbeat interval of a third of the election timeout": ["--raft-heartbeat-interval=333ms"],
+  "an alias that repeats its setting's value": ["--raft-node-id=1"],
+  "a port that HTTP clients block, if another is advertised": [
+    "--api-listen=127.0.0.1:6000",
+    "--api-advertise=127.0.0.1:8008",
+  ],
+  "a port that HTTP clients block, for PostgreSQL": ["--postgresql-listen=127.0.0.1:6000", "--router-read-only="],
+  "Raft's port on another address": ["--api-listen=127.0.0.2:7400"],
+  "the default port of a disabled listener": ["--router-read-only=", "--router-read-write=127.0.0.1:7433"],
+  "an API key with its certificate": ["--api-tls-key=/k", "--api-tls-cert=/c"],
+  "all three TLS files for Raft": ["--raft-tls-ca=/ca", "--raft-tls-key=/k", "--raft-tls-cert=/c"],
+  "separate files for the two tokens": ["--api-token-file=/t", "--api-route-token-file=/r"],
+  "a data directory whose path only begins like that of the node's": ["--postgresql-data-dir=/var/li"],
+  "a boolean flag without a value": ["--postgresql-managed"],
+  "values as separate arguments": ["--postgresql-managed", "false", "--log-level", "debug"],
+};
+
+for (const [name, flags] of Object.entries(ACCEPTED_FLAGS)) {
+  Deno.test(`loadConfiguration() accepts ${name}`, async () => {
+    const { errors } = await problemsFrom({ args: [...MINIMAL_ARGS, ...flags] });
+
+    assertEquals(errors, []);
+  });
+}
+
+interface Rejection {
+  readonly name: string;
+  readonly args: readonly string[];
+  /** @default {1} */
+  readonly errorCount?: number;
+}
+
+/** Flags that are invalid in addition to `MINIMAL_ARGS`. */
+const REJECTED_FLAGS: Rejection[] = [
+  // Syntax
+  { name: "a word that is no boolean after a boolean flag", args: ["--postgresql-managed", "nope"] },
+  { name: "a last flag without its value", args: ["--log-level"] },
+  { name: "a flag in place of a value", args: ["--log-level", "--log-format=json"] },
+  { name: "an unknown short flag", args: ["-x"] },
+  { name: "a bare double hyphen", args: ["--"] },
+  { name: "--config without a file", args: ["--config"] },
+  { name: "--config with a missing file", args: ["--config=/nowhere"] },
+  { name: "--config twice, with a missing file", args: ["--config=/a", "--config=/b"], errorCount: 2 },
+  { name: "--set with a misspelled setting", args: ["--set", "raft.electoin_timeout=1s"] },
+  { name: "--set with a setting unlike any other", args: ["--set", "quite.unheard_of_key=1"] },
+  { name: "--set with a line break in its value", args: ["--set", "postgresql.parameters.a=1\n2"] },
+
+  // Repetitions
+  { name: "--set twice for one setting", args: ["--set", "log.level=info", "--set", "log.level=debug"] },
+  { name: "an alias that contradicts its setting", args: ["--raft-node-id=2"] },
+  { name: "each repetition of an address", args: ["--raft-listen=127.0.0.1:9", "--raft-port=7400"], errorCount: 2 },
+
+  // Addresses
+  { name: "a port above 65535", args: ["--http-port=70000"] },
+  { name: "a cluster to join in addition to members", args: ["--cluster-join=10.0.0.1:7400"] },
+  { name: "an advertised address that differs from the member list", args: ["--raft-advertise=127.0.0.1:7401"] },
+  { name: "Raft's port on the wildcard address", args: ["--api-listen=0.0.0.0:7400"] },
+  { name: "an API port that HTTP clients block", args: ["--api-listen=127.0.0.1:6000"] },
+
+  // Credentials
+  { name: "an API key without a certificate", args: ["--api-tls-key=/k"] },
+  { name: "client verification without TLS", args: ["--api-tls-verify-clients=true"] },
+  {
+    name: "client verification without a CA",
+    args: ["--api-tls-verify-clients=true", "--api-tls-key=/k", "--api-tls-cert=/c"],
+  },
+  { name: "only one of Raft's three TLS files", args: ["--raft-tls-cert=/c"] },
+  { name: "only two of PostgreSQL's three TLS files", args: ["--postgresql-tls-ca=/ca", "--postgresql-tls-key=/k"] },
+  { name: "a password file without its user", args: ["--postgresql-first-user-password-file=/p"] },
+  { name: "a key in place of its path", args: ["--api-tls-key=-----BEGIN"] },
+  { name: "one file for both tokens", args: ["--api-token-file=/t", "--api-route-token-file=/t"] },
+
+  // Other conflicts
+  { name: "a heartbeat interval above a third of the election timeout", args: ["--raft-heartbeat-interval=400ms"] },
+  { name: "a data directory that contains the node's", args: ["--postgresql-data-dir=/var/lib"] },
 ];
 
-Deno.test("loadConfiguration() rejects invalid or conflicting flags", async (t) => {
-  const messages: Record<string, readonly string[]> = {};
-
-  for (const [args, errorCount] of EXTRA_FLAGS) {
+for (const { name, args, errorCount = 1 } of REJECTED_FLAGS) {
+  Deno.test(`loadConfiguration() rejects ${name}`, async (t) => {
     const { errors } = await problemsFrom({ args: [...MINIMAL_ARGS, ...args] });
-    assertEquals(errors.length, errorCount, args.join(" "));
-    if (errorCount > 0) messages[args.join(" ")] = errors;
-  }
-  await assertWording(t, messages);
+
+    assertEquals(errors.length, errorCount);
+    await assertWording(t, errors);
+  });
+}
+
+Deno.test("loadConfiguration() accepts a single member with or without a secret file", async () => {
+  const args = ["--node-id=1", "--cluster-members=1@a:7400"];
+
+  const withFile = await problemsFrom({ args: [...args, "--cluster-secret-file=/s"] });
+  const withoutFile = await problemsFrom({ args });
+
+  assertEquals(withFile.errors, []);
+  assertEquals(withoutFile.errors, []);
 });
 
-/** Whole command lines, and the number of errors that they cause. */
-const INCOMPLETE_COMMAND_LINES: readonly (readonly [args: string[], errorCount: number])[] = [
-  [["--raft-listen=127.0.0.1:7400"], 2],
-  [["--node-id=4", "--raft-listen=127.0.0.1:2", "--cluster-members=1@a:2, 2@b:2", "--cluster-secret-file=/s"], 1],
-  // A node that bootstraps alone generates the secret.
-  [["--node-id=1", "--cluster-members=1@a:7400"], 0],
-  [["--node-id=1", "--cluster-members=1@127.0.0.1:7400, 2@127.0.0.1:7401"], 1],
-  [["--node-id=1", "--cluster-members=1@a:7400, 2@b:7400", "--cluster-secret-file="], 1],
-  [["--node-id=4", "--cluster-join=a:7400", "--raft-advertise=d:7400"], 1],
-  [["--node-id=1", "--cluster-members=1@a:7400", "--cluster-secret-file=/s"], 0],
-  [["--node-id=1", "--cluster-members=1@0.0.0.0:7400", "--cluster-secret-file=/s"], 1],
-  [["--node-id=1", "--cluster-members=1@127.0.0.1:10080", "--cluster-secret-file=/s"], 1],
-  [["--node-id=1", "--cluster-join=a:7400", "--cluster-secret-file=/s"], 1],
+/** Whole command lines, without `MINIMAL_ARGS`. */
+const INCOMPLETE_COMMAND_LINES: Rejection[] = [
+  { name: "a node without an ID or a cluster", args: ["--raft-listen=127.0.0.1:7400"], errorCount: 2 },
+  {
+    name: "a node that is not among the members",
+    args: ["--node-id=4", "--raft-listen=127.0.0.1:2", "--cluster-members=1@a:2, 2@b:2", "--cluster-secret-file=/s"],
+  },
+  {
+    name: "two members without a secret file",
+    args: ["--node-id=1", "--cluster-members=1@127.0.0.1:7400, 2@127.0.0.1:7401"],
+  },
+  {
+    name: "two members whose secret file is set to nothing",
+    args: ["--node-id=1", "--cluster-members=1@a:7400, 2@b:7400", "--cluster-secret-file="],
+  },
+  {
+    name: "a joining node without a secret file",
+    args: ["--node-id=4", "--cluster-join=a:7400", "--raft-advertise=d:7400"],
+  },
+  {
+    name: "a member with a wildcard address",
+    args: ["--node-id=1", "--cluster-members=1@0.0.0.0:7400", "--cluster-secret-file=/s"],
+  },
+  {
+    name: "a member with a port that HTTP clients block",
+    args: ["--node-id=1", "--cluster-members=1@127.0.0.1:10080", "--cluster-secret-file=/s"],
+  },
+  {
+    name: "a joining node without an address to advertise",
+    args: ["--node-id=1", "--cluster-join=a:7400", "--cluster-secret-file=/s"],
+  },
 ];
 
-Deno.test("loadConfiguration() names a missing setting and where to set it", async (t) => {
-  const messages: Record<string, readonly string[]> = {};
-
-  for (const [args, errorCount] of INCOMPLETE_COMMAND_LINES) {
+for (const { name, args, errorCount = 1 } of INCOMPLETE_COMMAND_LINES) {
+  Deno.test(`loadConfiguration() says what to set for ${name}`, async (t) => {
     const { errors } = await problemsFrom({ args });
-    assertEquals(errors.length, errorCount, args.join(" "));
-    if (errorCount > 0) messages[args.join(" ")] = errors;
-  }
-  await assertWording(t, messages);
+
+    assertEquals(errors.length, errorCount);
+    await assertWording(t, errors);
+  });
+}
+
+/** The errors of a configuration whose file is read by `readFile`. */
+async function errorsReading(readFile: () => Promise<string>): Promise<string[]> {
+  const result = await loadConfiguration({ args: [...MINIMAL_ARGS, "--config=/f"], env: {}, readFile });
+  assert(!result.ok);
+  return result.errors.map(formatConfigProblem);
+}
+
+Deno.test("loadConfiguration() reports an unreadable file", async (t) => {
+  const errors = await errorsReading(() => Promise.reject(new Error("Permission denied")));
+
+  await assertWording(t, errors);
 });
 
-Deno.test("loadConfiguration() reports a file that is unreadable or too large", async (t) => {
-  const table: readonly (readonly [string, () => Promise<string>])[] = [
-    ["unreadable", () => Promise.reject(new Error("Permission denied"))],
-    ["too large", () => Promise.resolve("x".repeat(2 ** 21))],
-  ];
-  const messages: Record<string, readonly string[]> = {};
+Deno.test("loadConfiguration() reports a file of 2 MiB as too large", async (t) => {
+  const errors = await errorsReading(() => Promise.resolve("x".repeat(2 ** 21)));
 
-  for (const [name, readFile] of table) {
-    const result = await loadConfiguration({ args: [...MINIMAL_ARGS, "--config=/f"], env: {}, readFile });
-    assert(!result.ok, name);
-    messages[name] = result.errors.map(formatConfigProblem);
-  }
-  await assertWording(t, messages);
+  await assertWording(t, errors);
 });
 
 Deno.test("loadConfiguration() warns about ignored settings without showing their values", async (t) => {
   const { errors, warnings } = await problemsFrom({
     files: { [TEST_FILE]: "database_password = hunter2\n" },
     env: { PGRAFT_CLUSTER_SIZE: "3" },
+    // -D is short for --daemonize, so the two share a warning.
     args: [...MINIMAL_ARGS, "-D", "--pid-file", "/run/x", "--daemonize=false"],
   });
 
   assertEquals(errors, []);
   assertEquals(warnings.length, 4);
-  assert(!warnings.join().includes("hunter2"));
+  assertNotMatch(warnings.join(), /hunter2/);
   await assertWording(t, warnings);
 });

@@ -4,47 +4,66 @@ import { parseIni, quoteIniValue } from "./ini.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const VALUES: readonly (readonly [written: string, value: string])[] = [
-  ["plain", "plain"],
-  ["  spaces around  ", "spaces around"],
-  ["", ""],
-  ["; only a comment", ""],
-  ["# only a comment", ""],
-  ["a ; comment", "a"],
-  ["a # comment", "a"],
-  ["a\t; comment", "a"],
-  ["a;b#c", "a;b#c"],
-  ['"a ; b"', "a ; b"],
-  ["'a # b'", "a # b"],
-  ['"a ; b" ; comment', "a ; b"],
-  ['"  kept  "', "  kept  "],
-  ['"say \\"hi\\" \\\\ there"', 'say "hi" \\ there'],
-  ["'it''s'", "it's"],
-  ["'back\\slash'", "back\\slash"],
-  ["it's ; comment", "it's"],
-  ['host all "my ; user" all ; c', 'host all "my ; user" all'],
-  ['"$user", public', '"$user", public'],
-  ['"a" "b"', '"a" "b"'],
-  ["'\"$user\", public'", '"$user", public'],
-  ["a = b = c", "a = b = c"],
-  ["[::1]:7400", "[::1]:7400"],
-  ["E'x'", "E'x'"],
-  ['""', ""],
-  ["''", ""],
-  ["(' ; ')", "(' ; ')"],
-];
+/** For each rule of the syntax: what is written after the equals sign, and the value that is read. */
+const VALUES_BY_RULE: Record<string, [written: string, value: string][]> = {
+  "trims an unquoted value": [
+    ["plain", "plain"],
+    ["  spaces around  ", "spaces around"],
+    ["", ""],
+  ],
+  "drops a comment that follows white space": [
+    ["; only a comment", ""],
+    ["# only a comment", ""],
+    ["a ; comment", "a"],
+    ["a # comment", "a"],
+    ["a\t; comment", "a"],
+    ['"a ; b" ; comment', "a ; b"],
+  ],
+  "keeps punctuation inside an unquoted value": [
+    ["a;b#c", "a;b#c"],
+    ["a = b = c", "a = b = c"],
+    ["[::1]:7400", "[::1]:7400"],
+    ["E'x'", "E'x'"],
+    ["it's ; comment", "it's"],
+  ],
+  "removes the quotes around a whole value": [
+    ['"a ; b"', "a ; b"],
+    ["'a # b'", "a # b"],
+    ['"  kept  "', "  kept  "],
+    ["'\"$user\", public'", '"$user", public'],
+    ['""', ""],
+    ["''", ""],
+  ],
+  "keeps the quotes around a part of a value": [
+    ['host all "my ; user" all ; c', 'host all "my ; user" all'],
+    ['"$user", public', '"$user", public'],
+    ['"a" "b"', '"a" "b"'],
+    ["(' ; ')", "(' ; ')"],
+  ],
+  "reads backslash escapes only in double quotes": [
+    ['"say \\"hi\\" \\\\ there"', 'say "hi" \\ there'],
+    ["'back\\slash'", "back\\slash"],
+  ],
+  "reads a doubled quote in single quotes as one": [
+    ["'it''s'", "it's"],
+  ],
+};
 
-Deno.test("parseIni() reads values with their comments, quotes and escapes", () => {
-  for (const [written, value] of VALUES) {
-    const file = parseIni(`[s]\nk = ${written}`);
-    assertEquals(file.errors, [], written);
-    assertEquals(file.entries, [{ section: "s", key: "k", value, line: 2 }], written);
-  }
-});
+for (const [rule, examples] of Object.entries(VALUES_BY_RULE)) {
+  Deno.test(`parseIni() ${rule}`, () => {
+    for (const [written, value] of examples) {
+      const file = parseIni(`[s]\nk = ${written}`);
 
-Deno.test("parseIni() keeps line numbers and order, and merges sections with the same name", () => {
-  const text = [
-    "\uFEFFtop = 1",
+      assertEquals(file.errors, [], written);
+      assertEquals(file.entries, [{ section: "s", key: "k", value, line: 2 }], written);
+    }
+  });
+}
+
+Deno.test("parseIni() lists the entries in order, each with its section and line", () => {
+  const byteOrderMark = "\uFEFF";
+  const lines = [
+    `${byteOrderMark}top = 1`,
     "; comment",
     "[a] ; comment",
     "z.x = 1",
@@ -54,30 +73,32 @@ Deno.test("parseIni() keeps line numbers and order, and merges sections with the
     "k=1",
     "[ a ]",
     "a-b = 2",
-  ].join("\r\n");
-  assertEquals(parseIni(text), {
-    entries: [
-      { section: "", key: "top", value: "1", line: 1 },
-      { section: "a", key: "z.x", value: "1", line: 4 },
-      { section: "b", key: "k", value: "1", line: 8 },
-      { section: "a", key: "a-b", value: "2", line: 10 },
-    ],
-    errors: [],
-  });
+  ];
+
+  const file = parseIni(lines.join("\r\n"));
+
+  assertEquals(file.errors, []);
+  assertEquals(file.entries, [
+    { section: "", key: "top", value: "1", line: 1 },
+    { section: "a", key: "z.x", value: "1", line: 4 },
+    { section: "b", key: "k", value: "1", line: 8 },
+    { section: "a", key: "a-b", value: "2", line: 10 },
+  ]);
 });
 
-Deno.test("parseIni() names both lines of a repeated key, also across merged sections", async (t) => {
-  const file = parseIni("[a]\nk = 1\n[b]\nk = 2\n[a]\nk = 3\n[]\n");
+Deno.test("parseIni() rejects a repeated key, also in a section that is opened again", async (t) => {
+  const file = parseIni(["[a]", "k = 1", "[b]", "k = 2", "[a]", "k = 3"].join("\n"));
 
-  assertEquals(file.errors.map(({ line }) => line), [6, 7]);
+  assertEquals(file.entries.map(({ value }) => value), ["1", "2"]);
+  assertEquals(file.errors.map(({ line }) => line), [6]);
   await assertWording(t, file.errors);
-  assertEquals(file.entries.map((entry) => entry.value), ["1", "2"]);
 });
 
 Deno.test("parseIni() reports a malformed line, and continues with the next", async (t) => {
   const lines = [
     "no equals",
     "[open",
+    "[]",
     "[a] b",
     "= 1",
     "two words = 1",
@@ -89,6 +110,7 @@ Deno.test("parseIni() reports a malformed line, and continues with the next", as
 
   for (const line of lines) {
     const file = parseIni(`[s]\n${line}\nlast = 1`);
+
     assertEquals(file.errors.map((error) => error.line), [2], line);
     assertEquals(file.entries.at(-1)?.key, "last", line);
     messages[line] = file.errors.map(({ message }) => message);
@@ -97,17 +119,12 @@ Deno.test("parseIni() reports a malformed line, and continues with the next", as
 });
 
 Deno.test("quoteIniValue() round-trips through parseIni()", () => {
-  const values = [
-    ...VALUES.map(([, value]) => value),
-    'a "quote" ; and \\ more',
-    " leading",
-    "trailing ",
-    "'open",
-    '"',
-    "\\",
-  ];
-  for (const value of values) {
+  const parsedValues = Object.values(VALUES_BY_RULE).flat().map(([, value]) => value);
+  const awkwardValues = ['a "quote" ; and \\ more', " leading", "trailing ", "'open", '"', "\\"];
+
+  for (const value of [...parsedValues, ...awkwardValues]) {
     const file = parseIni(`k = ${quoteIniValue(value)}`);
+
     assertEquals(file.errors, [], value);
     assertEquals(file.entries[0]?.value, value);
   }

@@ -1,3 +1,6 @@
+// Tests how a valid configuration is assembled from flags, environment variables, a file and defaults. All files are in
+// memory, and `TEST_FILE` is the default one. `MINIMAL_ARGS` configure node 1 as the only member of its cluster.
+
 import { assert, assertEquals } from "@std/assert";
 import { formatHostPort } from "../../../base/mod.ts";
 import {
@@ -6,6 +9,7 @@ import {
   MINIMAL_ARGS,
   problemsFrom,
   TEST_FILE,
+  type TestSources,
 } from "../../../tests/kits/server/config/config_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { loadConfiguration } from "./load.ts";
@@ -13,7 +17,13 @@ import { formatOrigin } from "./sources.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-type Sources = Parameters<typeof loadFrom>[0];
+const DEFAULT_SECRET_FILE = "/etc/pgraft/secret";
+const WITH_SECRET_FILE = { [DEFAULT_SECRET_FILE]: "" };
+
+/** Adds `MINIMAL_ARGS` to the sources. */
+function minimal(sources: TestSources = {}): TestSources {
+  return { ...sources, args: [...MINIMAL_ARGS, ...sources.args ?? []] };
+}
 
 const SAMPLE = `
 [node]
@@ -30,15 +40,10 @@ advertise =                   ; the listen address when empty
 metrics_need_token = true
 `;
 
-Deno.test("--set keeps the trailing space of a PostgreSQL parameter", async () => {
-  const config = await configFrom({ args: [...MINIMAL_ARGS, "--set", "postgresql.parameters.log_line_prefix=%m "] });
-  assertEquals(config.postgresql.parameters.get("log_line_prefix"), "%m ");
-});
-
-Deno.test("loadConfiguration() parses each type of value, and records its source", async () => {
+Deno.test("loadConfiguration() parses each type of value", async () => {
   const result = await loadFrom({ files: { [TEST_FILE]: SAMPLE } });
-  assert(result.ok);
 
+  assert(result.ok);
   const { cluster, raft, api } = result.config;
   assertEquals(cluster.members, [
     { id: 1, address: { host: "10.0.0.1", port: 7400 } },
@@ -49,227 +54,361 @@ Deno.test("loadConfiguration() parses each type of value, and records its source
   assertEquals(raft.maxEntrySizeBytes, 2 * 1024 * 1024);
   assertEquals(api.metricsNeedToken, true);
   assertEquals(result.warnings, []);
+});
+
+Deno.test("loadConfiguration() records where each value comes from", async () => {
+  const result = await loadFrom({ files: { [TEST_FILE]: SAMPLE } });
+
+  assert(result.ok);
   assertEquals(result.sources.get("node.id"), { kind: "file", path: TEST_FILE, line: 3 });
   assertEquals(result.sources.get("api.advertise"), { kind: "default", from: "api.listen" });
 });
 
-Deno.test("loadConfiguration() defaults to synchronous replication and an API on loopback", async () => {
-  const { cluster, api } = await configFrom({ args: MINIMAL_ARGS });
+// Precedence
+
+const DEBUG_IN_FILE = { [TEST_FILE]: "[log]\nlevel = debug\n[node]\nname = from_file\n" };
+const WARNING_IN_ENV = { PGRAFT_LOG_LEVEL: "warning" };
+
+/** The log level that wins, and where it was set. */
+async function logLevelFrom(sources: TestSources): Promise<{ level: string; origin: string }> {
+  const result = await loadFrom(minimal(sources));
+  assert(result.ok);
+  const origin = result.sources.get("log.level");
+  assert(origin);
+  return { level: result.config.log.level, origin: formatOrigin(origin) };
+}
+
+Deno.test("a setting that no source has takes its default", async () => {
+  const winner = await logLevelFrom({});
+
+  assertEquals(winner, { level: "info", origin: "default" });
+});
+
+Deno.test("the file overrides a default", async () => {
+  const winner = await logLevelFrom({ files: DEBUG_IN_FILE });
+
+  assertEquals(winner, { level: "debug", origin: `${TEST_FILE}:2` });
+});
+
+Deno.test("a variable overrides the file", async () => {
+  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, env: WARNING_IN_ENV });
+
+  assertEquals(winner, { level: "warning", origin: "env PGRAFT_LOG_LEVEL" });
+});
+
+Deno.test("an empty variable does not override the file", async () => {
+  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, env: { PGRAFT_LOG_LEVEL: "" } });
+
+  assertEquals(winner, { level: "debug", origin: `${TEST_FILE}:2` });
+});
+
+Deno.test("a flag overrides a variable", async () => {
+  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, env: WARNING_IN_ENV, args: ["--log-level", "error"] });
+
+  assertEquals(winner, { level: "error", origin: "--log-level" });
+});
+
+Deno.test("--set overrides a variable", async () => {
+  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, env: WARNING_IN_ENV, args: ["--set", "log.level=fatal"] });
+
+  assertEquals(winner, { level: "fatal", origin: "--set log.level" });
+});
+
+Deno.test("a short flag counts as its long form", async () => {
+  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, args: ["-l", "error"] });
+
+  assertEquals(winner, { level: "error", origin: "--log-level" });
+});
+
+Deno.test("a legacy flag with a numeric level overrides the file", async () => {
+  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, args: ["--raft-log-level=3"] });
+
+  assertEquals(winner, { level: "error", origin: "--raft-log-level" });
+});
+
+Deno.test("an invalid value is ignored if a flag overrides it", async () => {
+  const files = { [TEST_FILE]: "[log]\nlevel = loud\n" };
+
+  const { log } = await configFrom(minimal({ files, args: ["--log-level=error"] }));
+
+  assertEquals(log.level, "error");
+});
+
+Deno.test("a flag for a port overrides only the port of the file's address", async () => {
+  const files = { [TEST_FILE]: "[api]\nlisten = 127.0.0.1:9000\n" };
+
+  const { api } = await configFrom(minimal({ files, args: ["--http-port=9001"] }));
+
+  assertEquals(formatHostPort(api.listen), "127.0.0.1:9001");
+});
+
+Deno.test("a flag for an address overrides the file's port", async () => {
+  const files = { [TEST_FILE]: "http_port = 9000\n" };
+
+  const { api } = await configFrom(minimal({ files, args: ["--api-listen=[::1]:2"] }));
+
+  assertEquals(formatHostPort(api.listen), "[::1]:2");
+});
+
+// The choice of the file
+
+/** Loads with three files to choose from. Each sets a node name that tells which was read. */
+async function chosenFile(sources: TestSources): Promise<string> {
+  const files = { [TEST_FILE]: "[node]\nname = default\n", "/a": "[node]\nname = a\n", "/b": "[node]\nname = b\n" };
+  const { node } = await configFrom(minimal({ ...sources, files }));
+  return node.name;
+}
+
+Deno.test("the default file is read if no other is named", async () => {
+  assertEquals(await chosenFile({}), "default");
+});
+
+Deno.test("PGRAFT_CONFIG or --config names another file", async () => {
+  assertEquals(await chosenFile({ env: { PGRAFT_CONFIG: "/b" } }), "b");
+  assertEquals(await chosenFile({ args: ["--config=/a"] }), "a");
+});
+
+Deno.test("--config overrides PGRAFT_CONFIG", async () => {
+  const env = { PGRAFT_CONFIG: "/b" };
+
+  assertEquals(await chosenFile({ env, args: ["--config", "/a"] }), "a");
+  assertEquals(await chosenFile({ env, args: ["-c", "/a"] }), "a");
+});
+
+Deno.test("the default file may be missing", async () => {
+  const { node } = await configFrom(minimal({ files: {} }));
+
+  assertEquals(node.name, "node1");
+});
+
+// Defaults
+
+Deno.test("replication is synchronous by default", async () => {
+  const { cluster } = await configFrom(minimal());
 
   assertEquals(cluster.synchronousMode, "quorum");
+});
+
+Deno.test("the API listens on loopback by default", async () => {
+  const { api } = await configFrom(minimal());
+
   assertEquals(api.listen.host, "127.0.0.1");
 });
 
-Deno.test("loadConfiguration() prefers flags to the environment, that to the file, and that to defaults", async () => {
-  const files = { [TEST_FILE]: "[log]\nlevel = debug\n[node]\nname = from_file\n" };
-  const env = { PGRAFT_LOG_LEVEL: "warning" };
-  const table: readonly (readonly [what: string, sources: Sources, level: string, origin: string])[] = [
-    ["default", {}, "info", "default"],
-    ["file", { files }, "debug", `${TEST_FILE}:2`],
-    ["environment", { files, env }, "warning", "env PGRAFT_LOG_LEVEL"],
-    ["flag", { files, env, args: ["--log-level", "error"] }, "error", "--log-level"],
-    ["set", { files, env, args: ["--set", "log.level=fatal"] }, "fatal", "--set log.level"],
-    ["empty variable", { files, env: { PGRAFT_LOG_LEVEL: "" } }, "debug", `${TEST_FILE}:2`],
-    ["short flag", { files, args: ["-l", "error"] }, "error", "--log-level"],
-    ["flag by its older name", { files, args: ["--raft-log-level=3"] }, "error", "--raft-log-level"],
-  ];
+Deno.test("the default heartbeat interval is a quarter of the election timeout, but at most 250 ms", async () => {
+  for (const [timeout, expectedMs] of [["100ms", 25], ["600ms", 150], ["1s", 250], ["1min", 250]] as const) {
+    const { raft } = await configFrom(minimal({ args: ["--raft-election-timeout", timeout] }));
 
-  for (const [what, sources, level, source] of table) {
-    const args = [...MINIMAL_ARGS, ...sources.args ?? []];
-    const result = await loadFrom({ ...sources, args });
-    assert(result.ok, what);
-    assertEquals(result.config.log.level, level, what);
-    const origin = result.sources.get("log.level");
-    assertEquals(origin === undefined ? "none" : formatOrigin(origin), source, what);
+    assertEquals(raft.heartbeatIntervalMs, expectedMs, timeout);
   }
 });
 
-Deno.test("loadConfiguration() ignores an invalid value that a flag overrides", async () => {
-  const files = { [TEST_FILE]: "[log]\nlevel = loud\n" };
-  const config = await configFrom({ files, args: [...MINIMAL_ARGS, "--log-level=error"] });
+const INITIAL_MEMBER = ["--node-id=2", "--cluster-members=1@a:7400, 2@b:7401"];
+const JOINING_NODE = ["--node-id=2", "--cluster-join=a:7400", "--raft-listen=10.0.0.2:7400"];
 
-  assertEquals(config.log.level, "error");
+/** The three addresses that a node advertises, and PostgreSQL's data directory. */
+async function derivedFrom(args: string[]): Promise<Record<string, string>> {
+  const { raft, api, postgresql } = await configFrom({ args, files: WITH_SECRET_FILE });
+  return {
+    raft: formatHostPort(raft.advertise),
+    api: formatHostPort(api.advertise),
+    postgresql: formatHostPort(postgresql.advertise),
+    dataDir: postgresql.dataDir,
+  };
+}
+
+const DEFAULTS = { api: "127.0.0.1:8008", dataDir: "/var/lib/pgraft/pg" };
+const OF_INITIAL_MEMBER = { ...DEFAULTS, raft: "b:7401", postgresql: "b:5432" };
+const OF_JOINING_NODE = { ...DEFAULTS, raft: "10.0.0.2:7400", postgresql: "10.0.0.2:5432" };
+
+Deno.test("an initial member advertises the host of its entry in cluster.members", async () => {
+  const derived = await derivedFrom(INITIAL_MEMBER);
+
+  assertEquals(derived, OF_INITIAL_MEMBER);
 });
 
-Deno.test("loadConfiguration() takes its file from --config, PGRAFT_CONFIG or the default", async () => {
-  const files = { [TEST_FILE]: "[node]\nname = default\n", "/a": "[node]\nname = a\n", "/b": "[node]\nname = b\n" };
-  const env = { PGRAFT_CONFIG: "/b" };
-  const table: readonly (readonly [sources: Sources, nodeName: string])[] = [
-    [{ files }, "default"],
-    [{ files, env }, "b"],
-    [{ files, env, args: ["--config", "/a"] }, "a"],
-    [{ files, env, args: ["-c", "/a"] }, "a"],
-    [{ files, args: ["--config=/a"] }, "a"],
-    [{ files: {} }, "node1"],
-  ];
+Deno.test("an API on the wildcard address advertises Raft's host", async () => {
+  const derived = await derivedFrom([...INITIAL_MEMBER, "--api-listen=0.0.0.0:8"]);
 
-  for (const [sources, name] of table) {
-    const args = [...MINIMAL_ARGS, ...sources.args ?? []];
-    assertEquals((await configFrom({ ...sources, args })).node.name, name);
-  }
+  assertEquals(derived, { ...OF_INITIAL_MEMBER, api: "b:8" });
 });
 
-Deno.test("loadConfiguration() derives the advertised addresses and the data directory from other settings", async () => {
-  const secret = { "/etc/pgraft/secret": "" };
-  const bootstrap = ["--node-id=2", "--cluster-members=1@a:7400, 2@b:7401"];
-  const joining = ["--node-id=2", "--cluster-join=a:7400", "--raft-listen=10.0.0.2:7400"];
-  const table:
-    readonly (readonly [args: string[], [raft: string, api: string, postgresql: string, dataDir: string]])[] = [
-      [bootstrap, ["b:7401", "127.0.0.1:8008", "b:5432", "/var/lib/pgraft/pg"]],
-      [[...bootstrap, "--api-listen=0.0.0.0:8"], ["b:7401", "b:8", "b:5432", "/var/lib/pgraft/pg"]],
-      [[...bootstrap, "--api-advertise=c:2"], ["b:7401", "c:2", "b:5432", "/var/lib/pgraft/pg"]],
-      [joining, ["10.0.0.2:7400", "127.0.0.1:8008", "10.0.0.2:5432", "/var/lib/pgraft/pg"]],
-      [[...joining, "--hostname=n2"], ["n2:7400", "127.0.0.1:8008", "n2:5432", "/var/lib/pgraft/pg"]],
-      [[...joining, "--node-data-dir=/srv/"], ["10.0.0.2:7400", "127.0.0.1:8008", "10.0.0.2:5432", "/srv/pg"]],
-      [[...joining, "--postgresql-listen=[::1]:9", "--postgresql-data-dir=/d"], [
-        "10.0.0.2:7400",
-        "127.0.0.1:8008",
-        "[::1]:9",
-        "/d",
-      ]],
-    ];
+Deno.test("api.advertise affects only the API", async () => {
+  const derived = await derivedFrom([...INITIAL_MEMBER, "--api-advertise=c:2"]);
 
-  for (const [args, expected] of table) {
-    const { raft, api, postgresql } = await configFrom({ args, files: secret });
-    const advertised = [raft.advertise, api.advertise, postgresql.advertise].map(formatHostPort);
-    assertEquals([...advertised, postgresql.dataDir], expected, args.join(" "));
-  }
+  assertEquals(derived, { ...OF_INITIAL_MEMBER, api: "c:2" });
 });
 
-Deno.test("loadConfiguration() uses the default secret file only if it exists", async () => {
-  const args = MINIMAL_ARGS;
-  const path = "/etc/pgraft/secret";
-  assertEquals((await configFrom({ args })).cluster.secretFile, null);
-  assertEquals((await configFrom({ args, files: { [path]: "" } })).cluster.secretFile, path);
+Deno.test("a joining node advertises the host that Raft listens on", async () => {
+  const derived = await derivedFrom(JOINING_NODE);
 
-  const empty = await configFrom({ args: [...args, "--cluster-secret-file="], files: { [path]: "" } });
-  assertEquals(empty.cluster.secretFile, null);
+  assertEquals(derived, OF_JOINING_NODE);
 });
 
-Deno.test("loadConfiguration() treats an unreadable default secret file as existing", async () => {
-  const result = await loadConfiguration({
-    args: MINIMAL_ARGS,
-    env: {},
-    readFile: (path) =>
-      path === "/etc/pgraft/secret" ? Promise.reject(new Error("Permission denied")) : Promise.resolve(null),
-  });
-  assertEquals(result.ok && result.config.cluster.secretFile, "/etc/pgraft/secret");
+Deno.test("--hostname sets the host that Raft and PostgreSQL advertise", async () => {
+  const derived = await derivedFrom([...JOINING_NODE, "--hostname=n2"]);
+
+  assertEquals(derived, { ...OF_JOINING_NODE, raft: "n2:7400", postgresql: "n2:5432" });
 });
 
-Deno.test("loadConfiguration() accepts the file format and setting names of the programs that pgraft replaces", async (t) => {
-  const flat = [
-    "raft_node_id = 2",
-    "raft_cluster_id = old_cluster",
-    "raft_data_dir = /old/raft",
-    "raft_log_level = notice",
-    "raft_port = 7500",
-    "raft_bind_address = [::1]",
-    "raft_peer_addresses = [::1]:7402, [::1]:7500",
-    "pgraft.heartbeat_interval = 250",
-    "postgresql_shmem_key = 12345",
-    "[cluster]",
-    "primary_port = 5433",
-    "data_directory = /old/pg",
-    "replica_ports = 5434,5435",
-    "failover_timeout_ms = 30000",
-    "[replication]",
-    "max_wal_senders = 10",
-    "wal_level = replica",
-    "[postgresql.parameters]",
-    "pgraft.election_timeout = 5000",
-  ].join("\n");
-  const secret = { "/etc/pgraft/secret": "" };
-  const result = await loadFrom({ files: { [TEST_FILE]: flat, ...secret } });
+Deno.test("PostgreSQL's data directory is inside the node's by default", async () => {
+  const derived = await derivedFrom([...JOINING_NODE, "--node-data-dir=/srv/"]);
+
+  assertEquals(derived, { ...OF_JOINING_NODE, dataDir: "/srv/pg" });
+});
+
+Deno.test("PostgreSQL's own settings override what would be derived", async () => {
+  const derived = await derivedFrom([...JOINING_NODE, "--postgresql-listen=[::1]:9", "--postgresql-data-dir=/d"]);
+
+  assertEquals(derived, { ...OF_JOINING_NODE, postgresql: "[::1]:9", dataDir: "/d" });
+});
+
+Deno.test("the default secret file is used only if it exists", async () => {
+  const withoutFile = await configFrom(minimal());
+  const withFile = await configFrom(minimal({ files: WITH_SECRET_FILE }));
+
+  assertEquals(withoutFile.cluster.secretFile, null);
+  assertEquals(withFile.cluster.secretFile, DEFAULT_SECRET_FILE);
+});
+
+Deno.test("an empty cluster.secret_file turns the default secret file off", async () => {
+  const { cluster } = await configFrom(minimal({ args: ["--cluster-secret-file="], files: WITH_SECRET_FILE }));
+
+  assertEquals(cluster.secretFile, null);
+});
+
+Deno.test("an unreadable default secret file counts as existing", async () => {
+  const readFile = (path: string): Promise<null> =>
+    path === DEFAULT_SECRET_FILE ? Promise.reject(new Error("Permission denied")) : Promise.resolve(null);
+
+  const result = await loadConfiguration({ args: MINIMAL_ARGS, env: {}, readFile });
+
   assert(result.ok);
+  assertEquals(result.config.cluster.secretFile, DEFAULT_SECRET_FILE);
+});
 
-  const { node, cluster, raft, postgresql, log } = result.config;
-  assertEquals([node.id, node.dataDir, cluster.name], [2, "/old/raft", "old_cluster"]);
+// The formats of the programs that pgraft replaces
+
+const LEGACY_FILE = [
+  "raft_node_id = 2",
+  "raft_cluster_id = old_cluster",
+  "raft_data_dir = /old/raft",
+  "raft_log_level = notice",
+  "raft_port = 7500",
+  "raft_bind_address = [::1]",
+  "raft_peer_addresses = [::1]:7402, [::1]:7500",
+  "pgraft.heartbeat_interval = 250",
+  "postgresql_shmem_key = 12345",
+  "[cluster]",
+  "primary_port = 5433",
+  "data_directory = /old/pg",
+  "replica_ports = 5434,5435",
+  "failover_timeout_ms = 30000",
+  "[replication]",
+  "max_wal_senders = 10",
+  "wal_level = replica",
+  "[postgresql.parameters]",
+  "pgraft.election_timeout = 5000",
+].join("\n");
+
+Deno.test("the settings of a legacy file are mapped to their current names", async () => {
+  const { node, cluster, raft, postgresql, log } = await configFrom({
+    files: { [TEST_FILE]: LEGACY_FILE, ...WITH_SECRET_FILE },
+  });
+
+  assertEquals(node.id, 2);
+  assertEquals(node.dataDir, "/old/raft");
+  assertEquals(cluster.name, "old_cluster");
   assertEquals(cluster.members.map(({ id }) => id), [1, 2]);
-  assertEquals([raft.listen, raft.advertise].map(formatHostPort), ["[::1]:7500", "[::1]:7500"]);
-  assertEquals([raft.heartbeatIntervalMs, raft.electionTimeoutMs], [250, 5000]);
   assertEquals(cluster.failoverTimeoutMs, 30_000);
+  assertEquals(formatHostPort(raft.listen), "[::1]:7500");
+  assertEquals(formatHostPort(raft.advertise), "[::1]:7500");
+  assertEquals(raft.heartbeatIntervalMs, 250);
+  assertEquals(raft.electionTimeoutMs, 5000);
   assertEquals(formatHostPort(postgresql.listen), "0.0.0.0:5433");
   assertEquals(postgresql.dataDir, "/old/pg");
   assertEquals([...postgresql.parameters], [["max_wal_senders", "10"], ["wal_level", "replica"]]);
   assertEquals(log.level, "info");
+});
 
-  const { warnings } = await problemsFrom({ files: { [TEST_FILE]: flat } });
+Deno.test("the settings of a legacy file that have no effect cause warnings", async (t) => {
+  const { warnings } = await problemsFrom({ files: { [TEST_FILE]: LEGACY_FILE } });
+
   await assertWording(t, warnings);
 });
 
-Deno.test("loadConfiguration() combines an address and a port from different sources by precedence", async () => {
-  const files = { [TEST_FILE]: "[api]\nlisten = 127.0.0.1:9000\n" };
-  const port = await configFrom({ files, args: [...MINIMAL_ARGS, "--http-port=9001"] });
-  assertEquals(formatHostPort(port.api.listen), "127.0.0.1:9001");
+// PostgreSQL and the connection router
 
-  const flat = { [TEST_FILE]: "http_port = 9000\n" };
-  const overridden = await configFrom({ files: flat, args: [...MINIMAL_ARGS, "--api-listen=[::1]:2"] });
-  assertEquals(formatHostPort(overridden.api.listen), "[::1]:2");
-});
+const POSTGRESQL_FILE = {
+  [TEST_FILE]: [
+    "[postgresql.hba]",
+    "z = local all all peer",
+    'a = host all "my ; user" 10.0.0.0/8 scram-sha-256',
+    "[postgresql.parameters]",
+    "work_mem = 4MB",
+    "search_path = '\"$user\", public'",
+  ].join("\n"),
+};
 
-Deno.test("loadConfiguration() keeps pg_hba rules and parameters in order, and lets other sources override them", async () => {
-  const files = {
-    [TEST_FILE]: [
-      "[postgresql.hba]",
-      "z = local all all peer",
-      'a = host all "my ; user" 10.0.0.0/8 scram-sha-256',
-      "[postgresql.parameters]",
-      "work_mem = 4MB",
-      "search_path = '\"$user\", public'",
-    ].join("\n"),
-  };
-  const config = await configFrom({
-    files,
-    env: { PGRAFT_POSTGRESQL_PARAMETERS_WORK_MEM: "8MB" },
-    args: [...MINIMAL_ARGS, "--set", "postgresql.parameters.jit=off"],
-  });
+Deno.test("pg_hba rules keep the order of the file", async () => {
+  const { postgresql } = await configFrom(minimal({ files: POSTGRESQL_FILE }));
 
-  assertEquals(config.postgresql.hba, [
+  assertEquals(postgresql.hba, [
     { name: "z", rule: "local all all peer" },
     { name: "a", rule: 'host all "my ; user" 10.0.0.0/8 scram-sha-256' },
   ]);
-  assertEquals([...config.postgresql.parameters], [
-    ["work_mem", "8MB"],
-    ["search_path", '"$user", public'],
-    ["jit", "off"],
-  ]);
 });
 
-Deno.test("loadConfiguration() defaults the router's host to the one that PostgreSQL listens on", async () => {
-  const routerOf = async (...args: string[]): Promise<unknown> => {
-    const result = await loadFrom({ args: [...MINIMAL_ARGS, ...args] });
-    assert(result.ok);
-    const { readWrite, readOnly } = result.config.router;
-    return [readWrite, readOnly];
-  };
-  assertEquals(await routerOf("--postgresql-listen=127.0.0.1:23301"), [
-    { host: "127.0.0.1", port: 7432 },
-    { host: "127.0.0.1", port: 7433 },
-  ]);
-  assertEquals(
-    await routerOf("--postgresql-listen=[::1]:5432", "--router-read-write=10.0.0.1:1", "--router-read-only="),
-    [{ host: "10.0.0.1", port: 1 }, null],
-  );
+Deno.test("PostgreSQL parameters from all sources are merged in the order of the file", async () => {
+  const env = { PGRAFT_POSTGRESQL_PARAMETERS_WORK_MEM: "8MB" };
+  const args = ["--set", "postgresql.parameters.jit=off"];
+
+  const { postgresql } = await configFrom(minimal({ files: POSTGRESQL_FILE, env, args }));
+
+  assertEquals([...postgresql.parameters], [["work_mem", "8MB"], ["search_path", '"$user", public'], ["jit", "off"]]);
 });
 
-Deno.test("loadConfiguration() disables the router if PostgreSQL is not managed, and warns about ignored settings", async (t) => {
-  const files = {
-    [TEST_FILE]: "[postgresql]\nmanaged = false\nlisten = 127.0.0.1:7400\n[postgresql.hba]\na = local all all peer\n",
-  };
-  const result = await loadFrom({ files, args: [...MINIMAL_ARGS, "--router-read-only=127.0.0.1:1"] });
-  assert(result.ok);
-  assertEquals([result.config.router.readWrite, result.config.router.readOnly], [null, null]);
+Deno.test("--set keeps the trailing space of a PostgreSQL parameter", async () => {
+  const { postgresql } = await configFrom(minimal({ args: ["--set", "postgresql.parameters.log_line_prefix=%m "] }));
 
-  const { warnings } = await problemsFrom({ files, args: MINIMAL_ARGS });
+  assertEquals(postgresql.parameters.get("log_line_prefix"), "%m ");
+});
+
+Deno.test("the router listens on PostgreSQL's host by default", async () => {
+  const { router } = await configFrom(minimal({ args: ["--postgresql-listen=127.0.0.1:23301"] }));
+
+  assertEquals(router.readWrite, { host: "127.0.0.1", port: 7432 });
+  assertEquals(router.readOnly, { host: "127.0.0.1", port: 7433 });
+});
+
+Deno.test("the router's own settings override PostgreSQL's host", async () => {
+  const args = ["--postgresql-listen=[::1]:5432", "--router-read-write=10.0.0.1:1", "--router-read-only="];
+
+  const { router } = await configFrom(minimal({ args }));
+
+  assertEquals(router.readWrite, { host: "10.0.0.1", port: 1 });
+  assertEquals(router.readOnly, null);
+});
+
+const UNMANAGED_FILE = {
+  [TEST_FILE]: "[postgresql]\nmanaged = false\nlisten = 127.0.0.1:7400\n[postgresql.hba]\na = local all all peer\n",
+};
+
+Deno.test("postgresql.managed = false disables the router", async () => {
+  const { router } = await configFrom(minimal({ files: UNMANAGED_FILE, args: ["--router-read-only=127.0.0.1:1"] }));
+
+  assertEquals(router.readWrite, null);
+  assertEquals(router.readOnly, null);
+});
+
+Deno.test("postgresql.managed = false causes a warning about the settings that it disables", async (t) => {
+  const { warnings } = await problemsFrom(minimal({ files: UNMANAGED_FILE }));
+
   await assertWording(t, warnings);
-
-  const unmanaged = await problemsFrom({ args: [...MINIMAL_ARGS, "--postgresql-managed=false"] });
-  assertEquals(unmanaged, { errors: [], warnings: [] });
 });
 
-Deno.test("the default heartbeat interval fits any election timeout", async () => {
-  for (const [timeout, expectedMs] of [["100ms", 25], ["600ms", 150], ["1s", 250], ["1min", 250]] as const) {
-    const { raft } = await configFrom({ args: [...MINIMAL_ARGS, "--raft-election-timeout", timeout] });
-    assertEquals(raft.heartbeatIntervalMs, expectedMs, timeout);
-  }
+Deno.test("postgresql.managed = false causes no warning by itself", async () => {
+  const problems = await problemsFrom(minimal({ args: ["--postgresql-managed=false"] }));
+
+  assertEquals(problems, { errors: [], warnings: [] });
 });

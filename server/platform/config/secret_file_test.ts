@@ -5,87 +5,125 @@ import { readConfigFileIfExists, readPasswordFile, readSecretFile } from "./secr
 
 const assertWording = wordingOf(import.meta.url);
 
-async function withDirectory(run: (directory: string) => Promise<void>): Promise<void> {
-  const directory = await Deno.makeTempDir();
-  try {
-    await run(directory);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+const SHORTEST_SECRET = "0123456789abcdef";
+const MAX_SECRET_BYTES = 4096;
+
+/** A temporary path, which is removed on disposal. */
+interface TempPath extends AsyncDisposable {
+  readonly path: string;
 }
 
-/** Asserts that `read` rejects the file, and returns the message without the temporary path. */
+async function tempFile(content: string, { mode = 0o600 } = {}): Promise<TempPath> {
+  const path = await Deno.makeTempFile();
+  await Deno.writeTextFile(path, content);
+  await Deno.chmod(path, mode);
+  return { path, [Symbol.asyncDispose]: () => Deno.remove(path) };
+}
+
+async function tempDirectory(): Promise<TempPath> {
+  const path = await Deno.makeTempDir();
+  return { path, [Symbol.asyncDispose]: () => Deno.remove(path) };
+}
+
+/** Asserts that `read` rejects the file, and returns the message with FILE for its path. */
 async function rejectionOf(read: (path: string) => Promise<string>, path: string): Promise<string> {
   return messageOf(await assertRejects(() => read(path))).replaceAll(path, "FILE");
 }
 
-const SECRET = "0123456789abcdef";
+Deno.test("readSecretFile() accepts secrets of the minimum and maximum length", async () => {
+  for (const secret of [SHORTEST_SECRET, "x".repeat(MAX_SECRET_BYTES)]) {
+    await using file = await tempFile(secret);
 
-/** A file, and the secret that is read from it; null if the file is rejected. */
-const CONTENTS: readonly (readonly [content: string, mode: number, outcome: string | null])[] = [
-  [SECRET, 0o600, SECRET],
-  [`\n  ${SECRET} \r\n`, 0o400, SECRET],
-  ["x".repeat(4096), 0o600, "x".repeat(4096)],
-  ["x".repeat(4097), 0o600, null],
-  ["", 0o600, null],
-  [" \n ", 0o600, null],
-  ["0123456789abcde \n\n", 0o600, null],
-  [SECRET, 0o640, null],
-  [SECRET, 0o604, null],
-  [SECRET, 0o620, null],
-];
-
-Deno.test({
-  name: "readSecretFile() trims a valid secret, and rejects one of the wrong length or with open permissions",
-  ignore: Deno.build.os === "windows",
-  fn: (t) =>
-    withDirectory(async (directory) => {
-      for (const [index, [content, mode, outcome]] of CONTENTS.entries()) {
-        const path = `${directory}/${index}`;
-        await Deno.writeTextFile(path, content);
-        await Deno.chmod(path, mode);
-        if (outcome === null) await assertWording(t, await rejectionOf(readSecretFile, path));
-        else assertEquals(await readSecretFile(path), outcome, `row ${index}`);
-      }
-    }),
+    assertEquals(await readSecretFile(file.path), secret);
+  }
 });
 
-Deno.test("readSecretFile() rejects a directory and a missing file", (t) =>
-  withDirectory(async (directory) => {
-    await Deno.mkdir(`${directory}/d`, { mode: 0o700 });
+Deno.test("readSecretFile() trims the secret", async () => {
+  await using file = await tempFile(`\n  ${SHORTEST_SECRET} \r\n`);
 
-    await assertWording(t, await rejectionOf(readSecretFile, `${directory}/d`));
-    assertMatch(
-      await rejectionOf(readSecretFile, `${directory}/missing`),
-      /^Could not read secret file FILE: No such file/,
-    );
-  }));
+  assertEquals(await readSecretFile(file.path), SHORTEST_SECRET);
+});
 
-Deno.test("readConfigFileIfExists() returns null for a missing file, and throws for an unreadable one", () =>
-  withDirectory(async (directory) => {
-    await Deno.writeTextFile(`${directory}/f`, "text");
-    assertEquals(await readConfigFileIfExists(`${directory}/f`), "text");
-    assertEquals(await readConfigFileIfExists(`${directory}/none`), null);
+Deno.test("readSecretFile() accepts a read-only file", async () => {
+  await using file = await tempFile(SHORTEST_SECRET, { mode: 0o400 });
 
-    const failed = await readConfigFileIfExists(directory).then(() => false, () => true);
-    assertEquals(failed, true);
-  }));
+  assertEquals(await readSecretFile(file.path), SHORTEST_SECRET);
+});
 
-Deno.test("readPasswordFile() reads a single line verbatim, and rejects a file that others can read", (t) =>
-  withDirectory(async (directory) => {
-    const path = `${directory}/password`;
-    const cases: readonly (readonly [content: string, mode: number, outcome: string | null])[] = [
-      ["pw\n", 0o600, "pw"],
-      [" p w \r\n", 0o600, " p w "],
-      ["\n", 0o600, null],
-      ["a\nb\n", 0o600, null],
-      ["pw", 0o644, null],
-    ];
+const INVALID_SECRET_FILES = [
+  { flaw: "is one byte too large", content: "x".repeat(MAX_SECRET_BYTES + 1) },
+  { flaw: "is empty", content: "" },
+  { flaw: "has only white space", content: " \n " },
+  { flaw: "is one character too short once it is trimmed", content: "0123456789abcde \n\n" },
+  { flaw: "its group can read", mode: 0o640 },
+  { flaw: "its group can write", mode: 0o620 },
+  { flaw: "others can read", mode: 0o604 },
+];
 
-    for (const [content, mode, outcome] of cases) {
-      await Deno.writeTextFile(path, content);
-      await Deno.chmod(path, mode);
-      if (outcome === null) await assertWording(t, await rejectionOf(readPasswordFile, path));
-      else assertEquals(await readPasswordFile(path), outcome);
-    }
-  }));
+for (const { flaw, content = SHORTEST_SECRET, mode = 0o600 } of INVALID_SECRET_FILES) {
+  Deno.test(`readSecretFile() rejects a file that ${flaw}`, { ignore: Deno.build.os === "windows" }, async (t) => {
+    await using file = await tempFile(content, { mode });
+
+    const message = await rejectionOf(readSecretFile, file.path);
+
+    await assertWording(t, message);
+  });
+}
+
+Deno.test("readSecretFile() rejects a directory", async (t) => {
+  await using directory = await tempDirectory();
+
+  const message = await rejectionOf(readSecretFile, directory.path);
+
+  await assertWording(t, message);
+});
+
+Deno.test("readSecretFile() rejects a missing file", async () => {
+  await using directory = await tempDirectory();
+
+  const message = await rejectionOf(readSecretFile, `${directory.path}/missing`);
+
+  assertMatch(message, /^Could not read secret file FILE: No such file/);
+});
+
+Deno.test("readConfigFileIfExists() returns a file's text", async () => {
+  await using file = await tempFile("text");
+
+  assertEquals(await readConfigFileIfExists(file.path), "text");
+});
+
+Deno.test("readConfigFileIfExists() returns null for a missing file", async () => {
+  await using directory = await tempDirectory();
+
+  assertEquals(await readConfigFileIfExists(`${directory.path}/none`), null);
+});
+
+Deno.test("readConfigFileIfExists() rejects a path that exists but cannot be read", async () => {
+  await using directory = await tempDirectory();
+
+  await assertRejects(() => readConfigFileIfExists(directory.path));
+});
+
+Deno.test("readPasswordFile() removes only the line ending", async () => {
+  await using plain = await tempFile("pw\n");
+  await using spaced = await tempFile(" p w \r\n");
+
+  assertEquals(await readPasswordFile(plain.path), "pw");
+  assertEquals(await readPasswordFile(spaced.path), " p w ");
+});
+
+const INVALID_PASSWORD_FILES = [
+  { flaw: "has only an empty line", content: "\n" },
+  { flaw: "has two lines", content: "a\nb\n" },
+  { flaw: "others can read", content: "pw", mode: 0o644 },
+];
+
+for (const { flaw, content, mode = 0o600 } of INVALID_PASSWORD_FILES) {
+  Deno.test(`readPasswordFile() rejects a file that ${flaw}`, async (t) => {
+    await using file = await tempFile(content, { mode });
+
+    const message = await rejectionOf(readPasswordFile, file.path);
+
+    await assertWording(t, message);
+  });
+}

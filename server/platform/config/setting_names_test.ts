@@ -1,13 +1,16 @@
-import { assert, assertEquals } from "@std/assert";
+// Tests the names of settings. A full name is `section.key`. An alias is a name from one of the programs that pgraft
+// replaces, and some aliases are a bare key that is valid in any section.
+
+import { assert, assertEquals, assertGreater, assertNotMatch } from "@std/assert";
 import { suggestSettingName } from "./mistyped_names.ts";
 import { ALL_SETTING_NAMES, KNOWN_SETTINGS, lookUpSettingName, nameOfVariable } from "./setting_names.ts";
 
 /**
- * Describes what a name resolves to: a setting (or its host or port), `section:key` for a free-form key such as a
- * PostgreSQL parameter, "inert" for a name that is accepted but ignored, or "unknown".
+ * Describes what a key in a section resolves to: a setting (or its host or port), `section:key` for a free-form key
+ * such as a PostgreSQL parameter, "inert" for a name that is accepted but ignored, or "unknown".
  */
-function targetOf(name: string, key = name): string {
-  const target = lookUpSettingName(name, key);
+function targetOf(key: string, { section = "" } = {}): string {
+  const target = lookUpSettingName(section ? `${section}.${key}` : key, key);
   if (target === null) return "unknown";
   if (target.kind === "inert") return "inert";
   if (target.kind === "free") return `${target.section.name}:${target.key}`;
@@ -15,31 +18,44 @@ function targetOf(name: string, key = name): string {
   return target.setting.name + part;
 }
 
-Deno.test("no two settings share a name, a flag, a variable or an alias", () => {
-  const names = ALL_SETTING_NAMES.map(([name]) => name);
-  const repeated = names.filter((name, index) => names.indexOf(name) !== index);
+function targetOfVariable(variable: string): string {
+  const name = nameOfVariable(variable);
+  return name ? targetOf(name) : "unknown";
+}
 
-  assertEquals(repeated, []);
-  for (const property of ["flag", "variable"] as const) {
-    assertEquals(new Set(KNOWN_SETTINGS.map((known) => known[property])).size, KNOWN_SETTINGS.length);
-  }
+function duplicatesIn(names: string[]): string[] {
+  return names.filter((name, index) => names.indexOf(name) !== index);
+}
+
+Deno.test("no two settings share a name, an alias, a flag or a variable", () => {
+  assertEquals(duplicatesIn(ALL_SETTING_NAMES.map(([name]) => name)), []);
+  assertEquals(duplicatesIn(KNOWN_SETTINGS.map(({ flag }) => flag)), []);
+  assertEquals(duplicatesIn(KNOWN_SETTINGS.map(({ variable }) => variable)), []);
 });
 
 Deno.test("every default is valid and in canonical form", () => {
   for (const { name, definition } of KNOWN_SETTINGS) {
     if (definition.default === undefined) continue;
     const parsed = definition.type.parse(definition.default);
+
     assert(parsed.ok, `the default of ${name} must be allowed`);
     assertEquals(definition.type.format(parsed.value), definition.default, name);
   }
 });
 
-Deno.test("every setting has one line of help, and only node.id is required", () => {
+Deno.test("every setting's help is one line without a final period", () => {
   for (const { name, definition } of KNOWN_SETTINGS) {
-    assert(definition.help.length > 10 && !/\n|\.$/.test(definition.help), `help of ${name}`);
-    const isRequired = definition.default === undefined && definition.derived === undefined;
-    assertEquals(isRequired, name === "node.id", name);
+    assertGreater(definition.help.length, 10, name);
+    assertNotMatch(definition.help, /\n|\.$/, name);
   }
+});
+
+Deno.test("only node.id is required", () => {
+  const required = KNOWN_SETTINGS.filter(({ definition }) =>
+    definition.default === undefined && definition.derived === undefined
+  );
+
+  assertEquals(required.map(({ name }) => name), ["node.id"]);
 });
 
 Deno.test("a setting's flag and environment variable are derived from its section and key", () => {
@@ -49,76 +65,105 @@ Deno.test("a setting's flag and environment variable are derived from its sectio
   assertEquals(setting?.variable, "PGRAFT_POSTGRESQL_DATA_DIR");
 });
 
-Deno.test("lookUpSettingName() resolves names and aliases", () => {
-  const table: readonly (readonly [name: string, key: string, expected: string])[] = [
-    ["raft.listen", "listen", "raft.listen"],
-    ["raft_node_id", "raft_node_id", "node.id"],
-    ["cluster.node_id", "node_id", "node.id"],
-    ["pgraft.node_id", "node_id", "node.id"],
-    ["pgraft.pgraft.node_id", "pgraft.node_id", "node.id"],
-    ["cluster.primary_port", "primary_port", "postgresql.listen port"],
-    ["cluster.data_directory", "data_directory", "postgresql.data_dir"],
-    ["cluster.log_level", "log_level", "log.level"],
-    ["cluster.data_dir", "data_dir", "node.data_dir"],
-    ["replication.max_wal_senders", "max_wal_senders", "postgresql.parameters:max_wal_senders"],
-    ["global.raft_heartbeat_interval", "raft_heartbeat_interval", "raft.heartbeat_interval"],
-    ["pgraft.heartbeat_interval", "heartbeat_interval", "raft.heartbeat_interval"],
-    ["pgraft.snapshot_count", "snapshot_count", "raft.snapshot_distance"],
-    ["raft_peer_addresses", "raft_peer_addresses", "cluster.members"],
-    ["raft_bind_address", "raft_bind_address", "raft.listen host"],
-    ["http_port", "http_port", "api.listen port"],
-    ["postgresql.port", "port", "postgresql.listen port"],
-    ["postgresql.parameters.work_mem", "work_mem", "postgresql.parameters:work_mem"],
-    [
-      "postgresql.parameters.auto_explain.log_min_duration",
-      "log_min_duration",
-      "postgresql.parameters:auto_explain.log_min_duration",
-    ],
-    ["postgresql.parameters.pgraft.election_timeout", "election_timeout", "raft.election_timeout"],
-    ["postgresql.hba.node_id", "node_id", "postgresql.hba:node_id"],
-    ["postgresql_shmem_size", "postgresql_shmem_size", "inert"],
-    ["node_2_hostname", "node_2_hostname", "inert"],
-    ["log_rotation_size", "log_rotation_size", "inert"],
-    ["router.port", "port", "unknown"],
-    ["node.nam", "nam", "unknown"],
-    ["listen", "listen", "unknown"],
-    ["node.toString", "toString", "unknown"],
-    ["__proto__", "__proto__", "unknown"],
-  ];
-  for (const [name, key, expected] of table) {
-    assertEquals(targetOf(name, key), expected, name);
-  }
+Deno.test("lookUpSettingName() resolves a setting's own name", () => {
+  assertEquals(targetOf("listen", { section: "raft" }), "raft.listen");
 });
 
-Deno.test("nameOfVariable() resolves the variables of settings, aliases and PostgreSQL parameters", () => {
-  const table: Readonly<Record<string, string>> = {
-    PGRAFT_NODE_ID: "node.id",
-    PGRAFT_POSTGRESQL_DATA_DIR: "postgresql.data_dir",
-    PGRAFT_HEARTBEAT_INTERVAL: "raft.heartbeat_interval",
-    PGRAFT_RAFT_NODE_ID: "node.id",
-    PGRAFT_CLUSTER_SIZE: "inert",
-    PGRAFT_POSTGRESQL_PARAMETERS_WORK_MEM: "postgresql.parameters:work_mem",
-    PGRAFT_POSTGRESQL_PARAMETERS_: "unknown",
-    PGRAFT_NODE_IDD: "unknown",
-  };
-  for (const [variable, expected] of Object.entries(table)) {
-    assertEquals(targetOf(nameOfVariable(variable) ?? "no such name"), expected, variable);
-  }
+Deno.test("lookUpSettingName() resolves an alias outside any section", () => {
+  assertEquals(targetOf("raft_node_id"), "node.id");
+  assertEquals(targetOf("raft_peer_addresses"), "cluster.members");
 });
 
-Deno.test("suggestSettingName() suggests the closest name for a typo", () => {
-  const table: readonly (readonly [string, string | null])[] = [
-    ["raft.electoin_timeout", "raft.election_timeout"],
-    ["node.nam", "node.name"],
-    ["rafts.listen", "raft.listen"],
-    ["router.listen", "raft.listen"],
-    ["raft.data_dir", "node.data_dir"],
-    ["postgres.data_dir", "postgresql.data_dir"],
-    ["members", "cluster.members"],
-    ["raft_nod_id", "raft_node_id (node.id)"],
-    ["cluster.something_else_altogether", null],
-  ];
-  for (const [name, nearest] of table) {
-    assertEquals(suggestSettingName(name), nearest, name);
-  }
+Deno.test("lookUpSettingName() resolves an alias inside a section", () => {
+  assertEquals(targetOf("node_id", { section: "cluster" }), "node.id");
+  assertEquals(targetOf("data_directory", { section: "cluster" }), "postgresql.data_dir");
+  assertEquals(targetOf("log_level", { section: "cluster" }), "log.level");
+  assertEquals(targetOf("data_dir", { section: "cluster" }), "node.data_dir");
+  assertEquals(targetOf("raft_heartbeat_interval", { section: "global" }), "raft.heartbeat_interval");
+});
+
+Deno.test("lookUpSettingName() resolves an alias with the prefix pgraft, even among PostgreSQL's parameters", () => {
+  assertEquals(targetOf("node_id", { section: "pgraft" }), "node.id");
+  assertEquals(targetOf("pgraft.node_id", { section: "pgraft" }), "node.id");
+  assertEquals(targetOf("heartbeat_interval", { section: "pgraft" }), "raft.heartbeat_interval");
+  assertEquals(targetOf("snapshot_count", { section: "pgraft" }), "raft.snapshot_distance");
+  assertEquals(targetOf("election_timeout", { section: "postgresql.parameters.pgraft" }), "raft.election_timeout");
+});
+
+Deno.test("lookUpSettingName() resolves an alias for the host or port of an address", () => {
+  assertEquals(targetOf("raft_bind_address"), "raft.listen host");
+  assertEquals(targetOf("http_port"), "api.listen port");
+  assertEquals(targetOf("primary_port", { section: "cluster" }), "postgresql.listen port");
+  assertEquals(targetOf("port", { section: "postgresql" }), "postgresql.listen port");
+});
+
+Deno.test("lookUpSettingName() resolves a PostgreSQL parameter", () => {
+  assertEquals(targetOf("work_mem", { section: "postgresql.parameters" }), "postgresql.parameters:work_mem");
+  assertEquals(targetOf("max_wal_senders", { section: "replication" }), "postgresql.parameters:max_wal_senders");
+  assertEquals(
+    targetOf("log_min_duration", { section: "postgresql.parameters.auto_explain" }),
+    "postgresql.parameters:auto_explain.log_min_duration",
+  );
+});
+
+Deno.test("lookUpSettingName() does not mistake the name of a pg_hba rule for an alias", () => {
+  assertEquals(targetOf("node_id", { section: "postgresql.hba" }), "postgresql.hba:node_id");
+});
+
+Deno.test("lookUpSettingName() recognizes the legacy names that have no effect", () => {
+  assertEquals(targetOf("postgresql_shmem_size"), "inert");
+  assertEquals(targetOf("node_2_hostname"), "inert");
+  assertEquals(targetOf("log_rotation_size"), "inert");
+});
+
+Deno.test("lookUpSettingName() does not guess at an inexact name", () => {
+  assertEquals(targetOf("port", { section: "router" }), "unknown");
+  assertEquals(targetOf("nam", { section: "node" }), "unknown");
+  assertEquals(targetOf("listen"), "unknown");
+});
+
+Deno.test("lookUpSettingName() does not resolve the names of object properties", () => {
+  assertEquals(targetOf("toString", { section: "node" }), "unknown");
+  assertEquals(targetOf("__proto__"), "unknown");
+});
+
+Deno.test("nameOfVariable() resolves a setting's own variable", () => {
+  assertEquals(targetOfVariable("PGRAFT_NODE_ID"), "node.id");
+  assertEquals(targetOfVariable("PGRAFT_POSTGRESQL_DATA_DIR"), "postgresql.data_dir");
+});
+
+Deno.test("nameOfVariable() resolves the variable of a legacy name", () => {
+  assertEquals(targetOfVariable("PGRAFT_HEARTBEAT_INTERVAL"), "raft.heartbeat_interval");
+  assertEquals(targetOfVariable("PGRAFT_RAFT_NODE_ID"), "node.id");
+  assertEquals(targetOfVariable("PGRAFT_CLUSTER_SIZE"), "inert");
+});
+
+Deno.test("nameOfVariable() resolves the variable of a PostgreSQL parameter", () => {
+  assertEquals(targetOfVariable("PGRAFT_POSTGRESQL_PARAMETERS_WORK_MEM"), "postgresql.parameters:work_mem");
+});
+
+Deno.test("nameOfVariable() does not resolve an incomplete or misspelled variable", () => {
+  assertEquals(targetOfVariable("PGRAFT_POSTGRESQL_PARAMETERS_"), "unknown");
+  assertEquals(targetOfVariable("PGRAFT_NODE_IDD"), "unknown");
+});
+
+Deno.test("suggestSettingName() corrects a typo", () => {
+  assertEquals(suggestSettingName("raft.electoin_timeout"), "raft.election_timeout");
+  assertEquals(suggestSettingName("node.nam"), "node.name");
+  assertEquals(suggestSettingName("rafts.listen"), "raft.listen");
+  assertEquals(suggestSettingName("postgres.data_dir"), "postgresql.data_dir");
+});
+
+Deno.test("suggestSettingName() corrects a wrong or missing section", () => {
+  assertEquals(suggestSettingName("router.listen"), "raft.listen");
+  assertEquals(suggestSettingName("raft.data_dir"), "node.data_dir");
+  assertEquals(suggestSettingName("members"), "cluster.members");
+});
+
+Deno.test("suggestSettingName() suggests an alias together with its setting", () => {
+  assertEquals(suggestSettingName("raft_nod_id"), "raft_node_id (node.id)");
+});
+
+Deno.test("suggestSettingName() suggests nothing if no name is close", () => {
+  assertEquals(suggestSettingName("cluster.something_else_altogether"), null);
 });

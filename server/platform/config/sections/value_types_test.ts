@@ -1,3 +1,5 @@
+// Tests the types of settings. A type parses a text into a value, and formats that value in a canonical form.
+
 import { assert, assertEquals } from "@std/assert";
 import { wordingOf } from "../../../../tests/wording/mod.ts";
 import { INITDB_OPTIONS_TYPE } from "./postgresql.ts";
@@ -20,138 +22,181 @@ import {
 
 const assertWording = wordingOf(import.meta.url);
 
-interface Row {
-  readonly type: SettingType<unknown>;
-  /** Maps each valid text to its canonical form. */
-  readonly allowed: Readonly<Record<string, string>>;
-  readonly refused: readonly string[];
+/** Asserts that each key parses, that it is formatted as its value, and that this canonical form means the same. */
+function assertNormalizes(type: SettingType<unknown>, canonicalByText: Record<string, string>): void {
+  for (const [text, canonical] of Object.entries(canonicalByText)) {
+    const parsed = type.parse(text);
+    assert(parsed.ok, `${JSON.stringify(text)} must be accepted`);
+    assertEquals(type.format(parsed.value), canonical);
+    assertEquals(type.parse(canonical), parsed, `${canonical} must be read back`);
+  }
 }
 
-const ROWS: Readonly<Record<string, Row>> = {
-  integer: {
-    type: integerType({ min: 1, max: 1000 }),
-    allowed: { "1": "1", "1000": "1000", "007": "7" },
-    refused: ["0", "1001", "", "-1", "1.5", "0x1", "1e2", " 1", "NaN"],
-  },
-  "negative integer": {
-    type: integerType({ min: -20, max: 0 }),
-    allowed: { "-20": "-20", "0": "0" },
-    refused: ["-21", "1", "-", "--1", "- 1"],
-  },
-  "options of initdb": {
-    type: INITDB_OPTIONS_TYPE,
-    allowed: { "": "", " --wal-segsize=64  --lc-time=C ": "--wal-segsize=64 --lc-time=C" },
-    refused: [
-      "--wal-segsize 64",
-      "--wal-segsize=",
-      "-D/tmp",
-      "--pgdata=/tmp",
-      "--waldir=/wal",
-      "--no-data-checksums",
-      "--auth=trust",
-    ],
-  },
-  boolean: {
-    type: BOOLEAN_TYPE,
-    allowed: { true: "true", ON: "true", yes: "true", "1": "true", off: "false", No: "false" },
-    refused: ["", "maybe", "2", "tru"],
-  },
-  word: {
-    type: enumSettingType(["info", "warning"], { warn: "warning" }),
-    allowed: { info: "info", INFO: "info", warn: "warning" },
-    refused: ["", "toString", "inf"],
-  },
-  size: {
-    type: byteSizeType({ min: 1024, max: 1048576 }),
-    allowed: { "1kB": "1kB", "1024": "1kB", "1MB": "1MB", "1025": "1025" },
-    refused: ["1023", "1048577", "", "1EB"],
-  },
-  duration: {
-    type: durationType({ min: 100, max: 60000 }, "ms"),
-    allowed: { "100": "100ms", "1s": "1s", "1min": "1min" },
-    refused: ["99", "61s", "", "1 parsec"],
-  },
-  "duration in seconds": {
-    type: durationType({ min: 1000, max: 60000 }, "s"),
-    allowed: { "5": "5s", "2000ms": "2s" },
-    refused: ["0", "61"],
-  },
-  name: {
-    type: NAME_TYPE,
-    allowed: { node1: "node1", "a.b-c_d": "a.b-c_d" },
-    refused: ["", " a", "a b", ".a", "-a", "ä", "a/b", "a".repeat(64)],
-  },
-  user: {
-    type: USER_TYPE,
-    allowed: { postgres: "postgres", "my user": "my user", "ä": "ä" },
-    refused: ["", "a\nb", "ä".repeat(32)],
-  },
-  path: {
-    type: PATH_TYPE,
-    allowed: { "/a/b": "/a/b", "/a/": "/a", "/": "/", "//": "/" },
-    refused: ["", "a", "./a", "~/a", "/a\u0000b", "/a\nb"],
-  },
-  address: {
-    type: ADDRESS_TYPE,
-    allowed: { "10.0.0.1:7400": "10.0.0.1:7400", "[::1]:7400": "[::1]:7400" },
-    refused: ["", "7400", "::1:7400", "a:0"],
-  },
-  members: {
-    type: MEMBERS_TYPE,
-    allowed: {
-      "": "",
-      "1@10.0.0.1:7400": "1@10.0.0.1:7400",
-      "2@b:1,1@[::1]:2": "1@[::1]:2, 2@b:1",
-      "1000@a:1 ,  1@a:2": "1@a:2, 1000@a:1",
-    },
-    refused: [
-      "0@a:1",
-      "1001@a:1",
-      "@a:1",
-      "a:1",
-      "1@a",
-      "1@a:1,",
-      "1@a:1, 1@b:1",
-      "1@a:1, 2@A:1",
-      "1@a:1 2@b:1",
-      "x@a:1",
-    ],
-  },
-  peers: {
-    type: PEERS_TYPE,
-    allowed: { "": "", "a:1": "a:1", "2@a:1, b:2": "a:1, b:2" },
-    refused: ["a", "x@a:1", "a:1,,b:2", "a:1 b:2"],
-  },
-  optional: { type: optionalType(PATH_TYPE, "none"), allowed: { "": "", "/a": "/a" }, refused: ["a"] },
-};
+function assertRejectsAll(type: SettingType<unknown>, texts: string[]): void {
+  for (const text of texts) assertEquals(type.parse(text).ok, false, `${JSON.stringify(text)} must be rejected`);
+}
 
-for (const [name, { type, allowed, refused }] of Object.entries(ROWS)) {
-  Deno.test(`the ${name} type normalizes valid values and rejects invalid ones`, () => {
-    for (const [text, written] of Object.entries(allowed)) {
-      const parsed = type.parse(text);
-      assert(parsed.ok, `${JSON.stringify(text)} must be allowed`);
-      assertEquals(type.format(parsed.value), written);
-      assertEquals(type.parse(written), parsed, `${written} must be read back`);
-    }
-    for (const text of refused) {
-      assertEquals(type.parse(text).ok, false, `${JSON.stringify(text)} must be refused`);
-    }
+const POSITIVE_INTEGER = integerType({ min: 1, max: 1000 });
+const NEGATIVE_INTEGER = integerType({ min: -20, max: 0 });
+const LEVEL = enumSettingType(["info", "warning"], { warn: "warning" });
+const SIZE = byteSizeType({ min: 1024, max: 1024 * 1024 });
+// The bounds are in milliseconds. The second argument is the unit of a bare number.
+const MILLISECONDS = durationType({ min: 100, max: 60_000 }, "ms");
+const SECONDS = durationType({ min: 1000, max: 60_000 }, "s");
+const OPTIONAL_PATH = optionalType(PATH_TYPE, "none");
+
+Deno.test("an integer type accepts the numbers in its range", () => {
+  assertNormalizes(POSITIVE_INTEGER, { "1": "1", "1000": "1000", "007": "7" });
+  assertNormalizes(NEGATIVE_INTEGER, { "-20": "-20", "0": "0" });
+});
+
+Deno.test("an integer type rejects the numbers outside its range", () => {
+  assertRejectsAll(POSITIVE_INTEGER, ["0", "1001", "-1"]);
+  assertRejectsAll(NEGATIVE_INTEGER, ["-21", "1"]);
+});
+
+Deno.test("an integer type rejects anything but plain decimal digits", () => {
+  assertRejectsAll(POSITIVE_INTEGER, ["", "1.5", "0x1", "1e2", " 1", "NaN"]);
+  assertRejectsAll(NEGATIVE_INTEGER, ["-", "--1", "- 1"]);
+});
+
+Deno.test("the options of initdb lose their extra spaces", () => {
+  assertNormalizes(INITDB_OPTIONS_TYPE, { "": "", " --wal-segsize=64  --lc-time=C ": "--wal-segsize=64 --lc-time=C" });
+});
+
+Deno.test("the options of initdb must have the form --name=value", () => {
+  assertRejectsAll(INITDB_OPTIONS_TYPE, ["--wal-segsize 64", "--wal-segsize=", "-D/tmp"]);
+});
+
+Deno.test("the options of initdb must not override what pgraft decides", () => {
+  assertRejectsAll(INITDB_OPTIONS_TYPE, ["--pgdata=/tmp", "--waldir=/wal", "--no-data-checksums", "--auth=trust"]);
+});
+
+Deno.test("the boolean type accepts the usual spellings in any case", () => {
+  assertNormalizes(BOOLEAN_TYPE, { true: "true", ON: "true", yes: "true", "1": "true", off: "false", No: "false" });
+});
+
+Deno.test("the boolean type rejects other words and abbreviations", () => {
+  assertRejectsAll(BOOLEAN_TYPE, ["", "maybe", "2", "tru"]);
+});
+
+Deno.test("an enum type accepts its words and their synonyms in any case", () => {
+  assertNormalizes(LEVEL, { info: "info", INFO: "info", warn: "warning" });
+});
+
+Deno.test("an enum type rejects abbreviations and the names of object properties", () => {
+  assertRejectsAll(LEVEL, ["", "inf", "toString"]);
+});
+
+Deno.test("a size is formatted in the largest unit that is exact", () => {
+  assertNormalizes(SIZE, { "1kB": "1kB", "1024": "1kB", "1MB": "1MB", "1025": "1025" });
+});
+
+Deno.test("a size must be within its range, in a known unit", () => {
+  assertRejectsAll(SIZE, ["1023", "1048577", "", "1EB"]);
+});
+
+Deno.test("a duration is formatted in the largest unit that is exact", () => {
+  assertNormalizes(MILLISECONDS, { "100": "100ms", "1s": "1s", "1min": "1min" });
+  assertNormalizes(SECONDS, { "5": "5s", "2000ms": "2s" });
+});
+
+Deno.test("a duration must be within its range, in a known unit", () => {
+  assertRejectsAll(MILLISECONDS, ["99", "61s", "", "1 parsec"]);
+  assertRejectsAll(SECONDS, ["0", "61"]);
+});
+
+Deno.test("a name may have only ASCII letters, digits, dots, hyphens and underscores", () => {
+  assertNormalizes(NAME_TYPE, { node1: "node1", "a.b-c_d": "a.b-c_d" });
+  assertRejectsAll(NAME_TYPE, [" a", "a b", "ä", "a/b"]);
+});
+
+Deno.test("a name must not begin with a dot or a hyphen", () => {
+  assertRejectsAll(NAME_TYPE, [".a", "-a"]);
+});
+
+Deno.test("a name must have 1 to 63 characters", () => {
+  assertRejectsAll(NAME_TYPE, ["", "a".repeat(64)]);
+});
+
+Deno.test("a user may have spaces and letters beyond ASCII", () => {
+  assertNormalizes(USER_TYPE, { postgres: "postgres", "my user": "my user", "ä": "ä" });
+});
+
+Deno.test("a user must be one line of 1 to 63 bytes", () => {
+  assertRejectsAll(USER_TYPE, ["", "a\nb", "ä".repeat(32)]);
+});
+
+Deno.test("a path loses its trailing slash, unless it is the root", () => {
+  assertNormalizes(PATH_TYPE, { "/a/b": "/a/b", "/a/": "/a", "/": "/", "//": "/" });
+});
+
+Deno.test("a path must be absolute", () => {
+  assertRejectsAll(PATH_TYPE, ["", "a", "./a", "~/a"]);
+});
+
+Deno.test("a path must not have control characters", () => {
+  assertRejectsAll(PATH_TYPE, ["/a\u0000b", "/a\nb"]);
+});
+
+Deno.test("an optional type accepts the empty text besides the values of its type", () => {
+  assertNormalizes(OPTIONAL_PATH, { "": "", "/a": "/a" });
+  assertRejectsAll(OPTIONAL_PATH, ["a"]);
+});
+
+Deno.test("an address must be a host and a port above 0, with IPv6 in brackets", () => {
+  assertNormalizes(ADDRESS_TYPE, { "10.0.0.1:7400": "10.0.0.1:7400", "[::1]:7400": "[::1]:7400" });
+  assertRejectsAll(ADDRESS_TYPE, ["", "7400", "::1:7400", "a:0"]);
+});
+
+Deno.test("peers are addresses, whose IDs are dropped", () => {
+  assertNormalizes(PEERS_TYPE, { "": "", "a:1": "a:1", "2@a:1, b:2": "a:1, b:2" });
+});
+
+Deno.test("peers must be complete addresses with one comma between them", () => {
+  assertRejectsAll(PEERS_TYPE, ["a", "x@a:1", "a:1,,b:2", "a:1 b:2"]);
+});
+
+Deno.test("members are sorted by ID", () => {
+  assertNormalizes(MEMBERS_TYPE, {
+    "": "",
+    "1@10.0.0.1:7400": "1@10.0.0.1:7400",
+    "2@b:1,1@[::1]:2": "1@[::1]:2, 2@b:1",
+    "1000@a:1 ,  1@a:2": "1@a:2, 1000@a:1",
   });
-}
+});
+
+Deno.test("a member must have an ID from 1 to 1000", () => {
+  assertRejectsAll(MEMBERS_TYPE, ["0@a:1", "1001@a:1", "@a:1", "a:1", "x@a:1"]);
+});
+
+Deno.test("members must be complete addresses with one comma between them", () => {
+  assertRejectsAll(MEMBERS_TYPE, ["1@a", "1@a:1,", "1@a:1 2@b:1"]);
+});
+
+Deno.test("members must not share an ID or an address", () => {
+  assertRejectsAll(MEMBERS_TYPE, ["1@a:1, 1@b:1", "1@a:1, 2@A:1"]);
+});
 
 Deno.test("the members type names the invalid member", async (t) => {
   for (const text of ["1@a:1, 2@", "1@a:1, 1@b:1", "1@a:1, 2@a:1"]) {
     const result = MEMBERS_TYPE.parse(text);
+
     assert(!result.ok, text);
     await assertWording(t, { [text]: result.reason });
   }
 });
 
-Deno.test("the host type accepts only names that are valid in a certificate", () => {
+Deno.test("a host may be a name or an IP address", () => {
   for (const host of ["db.example.com", "db_1", "10.0.0.1", "::1"]) {
     assertEquals(HOST_TYPE.parse(host), { ok: true, value: host });
   }
-  for (const host of ["db-.example.com", "a.-b.example.com", `${"a".repeat(64)}.com`, "db.1"]) {
-    assertEquals(HOST_TYPE.parse(host).ok, false, host);
-  }
+});
+
+Deno.test("a host must be a name that is valid in a certificate", () => {
+  const hyphenAtEdgeOfLabel = ["db-.example.com", "a.-b.example.com"];
+  const labelTooLong = `${"a".repeat(64)}.com`;
+  const numericLastLabel = "db.1";
+
+  assertRejectsAll(HOST_TYPE, [...hyphenAtEdgeOfLabel, labelTooLong, numericLastLabel]);
 });
