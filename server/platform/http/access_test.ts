@@ -1,125 +1,119 @@
-// Tests the API's authentication and authorization. In these tests, each token is the name of its permission.
-import { assertEquals, assertStringIncludes } from "@std/assert";
+// Tests the API's authentication and authorization. A route is "open" to everybody, or needs one of the ascending
+// permissions read, operate and administer. In these tests, each token is the name of its permission.
+import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { type AccessRules, authenticate, authorize, type RequestSource } from "./access.ts";
 import type { Permission, RouteAccess } from "./contract.ts";
 import { Problem } from "./problem.ts";
 
+const PERMISSIONS: Permission[] = ["read", "operate", "administer"];
 const RULES: AccessRules = {
   identify: (token) => {
-    const permission = token as Permission;
-    return ["read", "operate", "administer"].includes(token) ? { caller: `token ${permission}`, permission } : null;
+    const permission = PERMISSIONS.find((name) => name === token);
+    return permission ? { caller: `token ${permission}`, permission } : null;
   },
   authenticationHint: "ask at the socket",
 };
 
-interface Case {
-  readonly name: string;
-  readonly access: RouteAccess;
-  /** @default {"127.0.0.1"} */
-  readonly from?: string;
-  readonly headers?: Record<string, string>;
-  readonly expected: string;
-}
+const LOOPBACK: RequestSource = { kind: "tcp", host: "127.0.0.1" };
+const REMOTE: RequestSource = { kind: "tcp", host: "10.0.0.9" };
 
-const JSON_TYPE = { "content-type": "application/json" };
-const bearer = (token: string): Record<string, string> => ({ authorization: `Bearer ${token}` });
+type Headers = Record<string, string>;
 
-const CASES: Case[] = [
-  { name: "a remote health check", access: "open", from: "10.0.0.9", expected: "allowed" },
-  {
-    name: "a health check with an unknown token and host",
-    access: "open",
-    headers: { host: "evil", ...bearer("x") },
-    expected: "allowed",
-  },
-  ...["10.0.0.9", "127.0.0.1", "::1", "::ffff:127.0.0.1"].flatMap((from): Case[] => [
-    { name: `a read from ${from} without a token`, access: "read", from, expected: "unauthorized" },
-    {
-      name: `a change from ${from} without a token`,
-      access: "operate",
-      from,
-      headers: JSON_TYPE,
-      expected: "unauthorized",
-    },
-  ]),
-  ...(["read", "operate", "administer"] as const).flatMap((permission, grantedLevel) =>
-    (["read", "operate", "administer"] as const).map((access, requiredLevel): Case => ({
-      name: `a route that needs ${access} and a token with ${permission}`,
-      access,
-      from: "10.0.0.9",
-      headers: { host: "db.example", ...bearer(permission) },
-      expected: grantedLevel >= requiredLevel ? "allowed" : "forbidden",
-    }))
-  ),
-  { name: "a wrong token", access: "read", headers: bearer("wrong"), expected: "unauthorized" },
-  { name: "a prefix of a token", access: "read", headers: bearer("administe"), expected: "unauthorized" },
-  {
-    name: "a token in another scheme",
-    access: "read",
-    headers: { authorization: "Basic administer" },
-    expected: "unauthorized",
-  },
-  ...([
-    ["a token as the password", "ann:operate", {}, "allowed"],
-    ["a password with too low a permission", "ann:read", {}, "forbidden"],
-    ["a token as the user", "operate:", {}, "unauthorized"],
-    ["a password without a colon", "operate", {}, "unauthorized"],
-    ["a password from a web page", ":operate", { origin: "null" }, "forbidden"],
-    ["a password from a browser", ":operate", { "sec-fetch-site": "none" }, "forbidden"],
-  ] as const).map(([name, login, extraHeaders, expected]): Case => ({
-    name,
-    access: "operate",
-    headers: { authorization: `Basic ${btoa(login)}`, ...extraHeaders },
-    expected,
-  })),
-  { name: "an empty token", access: "read", headers: { authorization: "Bearer " }, expected: "unauthorized" },
-];
+const bearer = (token: string): Headers => ({ authorization: `Bearer ${token}` });
+const basic = (userAndPassword: string): Headers => ({ authorization: `Basic ${btoa(userAndPassword)}` });
 
-for (const { name, expected, from: host = "127.0.0.1", ...testCase } of CASES) {
-  Deno.test(`access is "${expected}" for ${name}`, () => {
-    assertEquals(verdictOf(RULES, testCase, { kind: "tcp", host }), expected);
-  });
-}
-
-Deno.test("a client of the Unix socket has every permission, whatever its headers", () => {
-  const headers = { host: "evil.example", origin: "null", ...bearer("wrong") };
-  for (const access of ["open", "read", "operate", "administer"] as const) {
-    const from = { kind: "socket" } as const;
-    assertEquals(verdictOf(RULES, { access, headers }, from), "allowed");
-  }
-});
-
-Deno.test("a rejection explains how to authenticate, and reveals nothing about the token", () => {
-  const details = [{}, bearer("wrong"), bearer("administe")].map((headers) => {
-    const request = new Request("http://a/", { headers });
-    const from = { kind: "tcp", host: "10.0.0.9" } as const;
-    try {
-      authenticate(RULES, { access: "read" }, request, from);
-    } catch (error) {
-      if (error instanceof Problem) return error.message;
-    }
-    return "allowed";
-  });
-  const [without = "", wrong = "", nearlyRight] = details;
-
-  assertStringIncludes(without, "ask at the socket");
-  assertStringIncludes(wrong, "ask at the socket");
-  assertEquals(wrong, nearlyRight);
-});
-
-/** Returns "allowed", or the code of the error. */
-function verdictOf(
-  rules: AccessRules,
-  testCase: Omit<Case, "name" | "expected" | "from">,
-  from: RequestSource,
-): string {
-  const { access, headers = {} } = testCase;
+/** Judges a request to a route that needs `access`. Returns "allowed", or the code of the error. */
+function verdictOf(access: RouteAccess, headers: Headers, from: RequestSource = LOOPBACK): string {
   const request = new Request("http://127.0.0.1:8008/", { headers });
   try {
-    authorize(authenticate(rules, { access }, request, from), { access });
+    authorize(authenticate(RULES, { access }, request, from), { access });
     return "allowed";
   } catch (error) {
     if (error instanceof Problem) return error.code;
     throw error;
   }
 }
+
+/** The message with which a remote read is rejected. */
+function rejectionOf(headers: Headers): string {
+  const request = new Request("http://a/", { headers });
+  return assertThrows(() => authenticate(RULES, { access: "read" }, request, REMOTE), Problem).message;
+}
+
+Deno.test("an open route needs no token", () => {
+  assertEquals(verdictOf("open", {}, REMOTE), "allowed");
+});
+
+Deno.test("an open route ignores an unknown token and host", () => {
+  assertEquals(verdictOf("open", { host: "evil", ...bearer("x") }), "allowed");
+});
+
+Deno.test("other routes need a token, even from loopback", () => {
+  for (const host of ["10.0.0.9", "127.0.0.1", "::1", "::ffff:127.0.0.1"]) {
+    const from = { kind: "tcp", host } as const;
+
+    assertEquals(verdictOf("read", {}, from), "unauthorized", host);
+    assertEquals(verdictOf("operate", { "content-type": "application/json" }, from), "unauthorized", host);
+  }
+});
+
+Deno.test("a read token may only read", () => {
+  const headers = { host: "db.example", ...bearer("read") };
+
+  assertEquals(verdictOf("read", headers, REMOTE), "allowed");
+  assertEquals(verdictOf("operate", headers, REMOTE), "forbidden");
+  assertEquals(verdictOf("administer", headers, REMOTE), "forbidden");
+});
+
+Deno.test("an operate token may do all but administer", () => {
+  const headers = { host: "db.example", ...bearer("operate") };
+
+  assertEquals(verdictOf("read", headers, REMOTE), "allowed");
+  assertEquals(verdictOf("operate", headers, REMOTE), "allowed");
+  assertEquals(verdictOf("administer", headers, REMOTE), "forbidden");
+});
+
+Deno.test("an administer token may do everything", () => {
+  const headers = { host: "db.example", ...bearer("administer") };
+
+  for (const access of PERMISSIONS) assertEquals(verdictOf(access, headers, REMOTE), "allowed", access);
+});
+
+Deno.test("a wrong, truncated or empty token is unauthorized", () => {
+  assertEquals(verdictOf("read", bearer("wrong")), "unauthorized");
+  assertEquals(verdictOf("read", bearer("administe")), "unauthorized");
+  assertEquals(verdictOf("read", bearer("")), "unauthorized");
+});
+
+Deno.test("a token as the password of Basic authentication has its usual permission", () => {
+  assertEquals(verdictOf("operate", basic("ann:operate")), "allowed");
+  assertEquals(verdictOf("operate", basic("ann:read")), "forbidden");
+});
+
+Deno.test("a token anywhere else in Basic authentication is unauthorized", () => {
+  assertEquals(verdictOf("operate", basic("operate:")), "unauthorized");
+  assertEquals(verdictOf("operate", basic("operate")), "unauthorized");
+  assertEquals(verdictOf("read", { authorization: "Basic administer" }), "unauthorized");
+});
+
+Deno.test("a browser cannot operate with Basic authentication, which it would repeat for any page", () => {
+  assertEquals(verdictOf("operate", { ...basic(":operate"), origin: "null" }), "forbidden");
+  assertEquals(verdictOf("operate", { ...basic(":operate"), "sec-fetch-site": "none" }), "forbidden");
+});
+
+Deno.test("a client of the Unix socket has every permission, whatever its headers", () => {
+  const headers = { host: "evil.example", origin: "null", ...bearer("wrong") };
+
+  for (const access of ["open", ...PERMISSIONS] as const) {
+    assertEquals(verdictOf(access, headers, { kind: "socket" }), "allowed", access);
+  }
+});
+
+Deno.test("a rejection explains how to authenticate", () => {
+  assertStringIncludes(rejectionOf({}), RULES.authenticationHint);
+  assertStringIncludes(rejectionOf(bearer("wrong")), RULES.authenticationHint);
+});
+
+Deno.test("a rejection does not reveal that a token was nearly right", () => {
+  assertEquals(rejectionOf(bearer("administe")), rejectionOf(bearer("wrong")));
+});

@@ -1,98 +1,87 @@
 // Tests the Unix socket on which the API is served to local clients.
 import { assertEquals, assertRejects } from "@std/assert";
+import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
 import { serveSocket } from "./api_socket.ts";
 
-function configOf(socket: string, socketGroup: string | null): { api: Parameters<typeof serveSocket>[0]["api"] } {
-  const none = {
-    tokenFile: null,
-    routeTokenFile: null,
-    uiUrl: null,
-    autoTls: false,
-    tlsCert: null,
-    tlsKey: null,
-    tlsCa: null,
-  };
-  const address = { host: "127.0.0.1", port: 8008 };
-  return {
-    api: {
-      ...none,
-      listen: address,
-      advertise: address,
-      socket,
-      socketGroup,
-      metricsEnabled: true,
-      metricsNeedToken: false,
-      metricsAliases: "none",
-      openPatroniStatus: false,
-      tlsVerifyClients: false,
-    },
-  };
+const { api: DEFAULT_API } = await configFrom({ args: MINIMAL_ARGS });
+
+/** Serves the socket as node 3, optionally shared with a group. */
+function serve(socket: string, { group = null }: { group?: string | null } = {}): ReturnType<typeof serveSocket> {
+  const handler = (): Promise<Response> => Promise.resolve(Response.json({ id: 3, name: "node3" }));
+  return serveSocket({ api: { ...DEFAULT_API, socket, socketGroup: group } }, handler);
 }
 
-/** Responds like node 3. */
-const handler = (): Promise<Response> => Promise.resolve(Response.json({ id: 3, name: "node3" }));
-
-async function withDirectory(run: (path: string) => Promise<void>): Promise<void> {
-  const path = await Deno.makeTempDir({ prefix: "pgraft-socket-" });
+/** Runs a test with an unused path for the socket, in a temporary directory. */
+async function withSocketPath(run: (socket: string, directory: string) => Promise<void>): Promise<void> {
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-socket-" });
   try {
-    await run(path);
+    await run(`${directory}/api.sock`, directory);
   } finally {
-    await Deno.remove(path, { recursive: true });
+    await Deno.remove(directory, { recursive: true });
   }
 }
 
-Deno.test("serveSocket() refuses the socket of a running node, and replaces that of a dead one", () =>
-  withDirectory(async (directory) => {
-    const config = configOf(`${directory}/api.sock`, null);
-    const first = await serveSocket(config, handler);
-    await assertRejects(
-      () => serveSocket(config, handler),
-      Error,
-      "pgraft on node 3 (node3) is already listening on socket",
-    );
-    await first.close();
+/** Runs a process that is killed while it listens, and so leaves its socket behind. */
+async function leaveDeadSocket(socket: string): Promise<void> {
+  const script = `Deno.serve({ path: ${JSON.stringify(socket)},
+    onListen: () => Deno.kill(Deno.pid, "SIGKILL") }, () => new Response())`;
+  await new Deno.Command(Deno.execPath(), { args: ["eval", script], stderr: "null" }).output();
+  assertEquals((await Deno.lstat(socket)).isSocket, true);
+}
 
-    // A process that is killed leaves its socket behind.
-    const killed = new Deno.Command(Deno.execPath(), {
-      args: [
-        "eval",
-        `Deno.serve({ path: ${JSON.stringify(config.api.socket)},
-          onListen: () => Deno.kill(Deno.pid, "SIGKILL") }, () => new Response())`,
-      ],
-      stderr: "null",
-    });
-    await killed.output();
-    assertEquals((await Deno.lstat(config.api.socket)).isSocket, true);
+async function ownGroupName(): Promise<string> {
+  const { stdout } = await new Deno.Command("id", { args: ["-gn"] }).output();
+  return new TextDecoder().decode(stdout).trim();
+}
 
-    const second = await serveSocket(config, handler);
-    await second.close();
+Deno.test("serveSocket() refuses the socket of a running node", () =>
+  withSocketPath(async (socket) => {
+    const running = await serve(socket);
+
+    await assertRejects(() => serve(socket), Error, "pgraft on node 3 (node3) is already listening on socket");
+
+    await running.close();
+  }));
+
+Deno.test("serveSocket() replaces the socket of a dead node", () =>
+  withSocketPath(async (socket) => {
+    await leaveDeadSocket(socket);
+
+    const server = await serve(socket);
+
+    await server.close();
   }));
 
 Deno.test("serveSocket() does not replace a file that is not a socket", () =>
-  withDirectory(async (directory) => {
-    const path = `${directory}/api.sock`;
-    await Deno.writeTextFile(path, "somebody's");
+  withSocketPath(async (socket) => {
+    await Deno.writeTextFile(socket, "somebody's");
 
-    await assertRejects(() => serveSocket(configOf(path, null), handler), Error, "which exists and is not a socket");
-    assertEquals(await Deno.readTextFile(path), "somebody's");
+    await assertRejects(() => serve(socket), Error, "which exists and is not a socket");
+
+    assertEquals(await Deno.readTextFile(socket), "somebody's");
   }));
 
-Deno.test("serveSocket() grants a group access only if it exists and can enter the directory", () =>
-  withDirectory(async (directory) => {
-    const config = configOf(`${directory}/api.sock`, "no-such-group");
-    await assertRejects(() => serveSocket(config, handler), Error, "group does not exist");
+Deno.test("serveSocket() refuses a group that does not exist", () =>
+  withSocketPath(async (socket) => {
+    await assertRejects(() => serve(socket, { group: "no-such-group" }), Error, "group does not exist");
+  }));
 
-    const gid = Deno.gid() ?? 0;
-    const { stdout } = await new Deno.Command("id", { args: ["-gn"] }).output();
-    const ownGroup = new TextDecoder().decode(stdout).trim();
-    const shared = configOf(config.api.socket, ownGroup);
+Deno.test("serveSocket() refuses a group that cannot enter the directory", () =>
+  withSocketPath(async (socket, directory) => {
+    const group = await ownGroupName();
     await Deno.chmod(directory, 0o700);
-    await assertRejects(() => serveSocket(shared, handler), Error, "cannot access directory");
 
+    await assertRejects(() => serve(socket, { group }), Error, "cannot access directory");
+  }));
+
+Deno.test("serveSocket() shares the socket with a group that can enter the directory", () =>
+  withSocketPath(async (socket, directory) => {
     await Deno.chmod(directory, 0o710);
-    const server = await serveSocket(shared, handler);
-    const stat = await Deno.lstat(shared.api.socket);
-    assertEquals([(stat.mode ?? 0) & 0o777, stat.gid], [0o660, gid]);
 
+    const server = await serve(socket, { group: await ownGroupName() });
+    const { mode, gid } = await Deno.lstat(socket);
     await server.close();
+
+    assertEquals((mode ?? 0) & 0o777, 0o660);
+    assertEquals(gid, Deno.gid());
   }));

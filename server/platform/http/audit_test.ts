@@ -1,4 +1,7 @@
-import { assertEquals } from "@std/assert";
+// Tests the audit log of API calls. A call is of the kind "control" if it changes the cluster, and "data" if it changes
+// a key of the key-value store. The audit mode is "off", "control" or "all".
+
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { type AuditedCall, type AuditMode, AuditTrail } from "./audit.ts";
 import { summarizeRequest } from "./audit_summary.ts";
@@ -48,61 +51,100 @@ async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promi
   );
 }
 
-Deno.test("a mutating call is logged as one line with its caller, address, route and outcome", async (t) => {
-  await assertWording(t, await linesOf("control", {}));
-});
-
-const DATA = { kind: "data" } as const;
+// How each call differs from `CALL`.
+const CLUSTER_CHANGE = {};
+const KEY_CHANGE = { kind: "data" } as const;
 const DENIED = { caller: "nobody", outcome: "forbidden" } as const;
 
-const CASES: [mode: AuditMode, what: string, call: Partial<AuditedCall>, lineCount: number][] = [
-  ["control", "a change of the cluster", {}, 1],
-  ["control", "a change of a key", DATA, 0],
-  ["control", "a change of a key that was denied", { ...DATA, ...DENIED }, 1],
-  ["control", "a change of a key that failed", { ...DATA, outcome: "no_quorum" }, 0],
-  ["all", "a change of a key", DATA, 1],
-  ["off", "a change of the cluster", {}, 0],
-  ["off", "a change that was denied", DENIED, 0],
-];
+Deno.test("a mutating call is logged as one line with its caller, address, route and outcome", async (t) => {
+  await assertWording(t, await linesOf("control", CLUSTER_CHANGE));
+});
 
-for (const [mode, what, call, count] of CASES) {
-  Deno.test(`audit = ${mode} ${count > 0 ? "logs" : "does not log"} ${what}`, async () => {
-    assertEquals((await linesOf(mode, call)).length, count);
-  });
-}
+Deno.test("audit = control logs a change of the cluster", async () => {
+  const lines = await linesOf("control", CLUSTER_CHANGE);
 
-const SUMMARIES: [request: unknown, summary: string | null][] = [
-  ["", null],
-  ["{}", null],
-  ["no JSON", null],
-  ['{"mode":"strict"}', "mode=strict"],
-  ['{"value":"secret","if_revision":3}', "value if_revision=3"],
-  ['{"sql":"alter role a password \'x\'"}', "sql"],
-  ['{"parameters":{"jit":null,"primary_conninfo":"password=x"}}', "parameters=(jit,primary_conninfo)"],
-  ['{"success":[1,2]}', "success[2]"],
-  [{ key: "a", value: "b", node_id: 3 }, "key value node_id=3"],
-  [`{"mode":"${"x".repeat(1000)}"}`, `mode=${"x".repeat(100)}`],
-];
+  assertEquals(lines.length, 1);
+});
 
-for (const [request, expected] of SUMMARIES) {
-  const shown = JSON.stringify(request).slice(0, 60);
-  Deno.test(`summarizeRequest() keeps only the harmless parts of ${shown}`, () => {
-    assertEquals(summarizeRequest(request), expected);
-  });
-}
+Deno.test("audit = control does not log a change of a key, whether it succeeds or fails", async () => {
+  const lines = await linesOf("control", KEY_CHANGE, { ...KEY_CHANGE, outcome: "no_quorum" });
 
-Deno.test("a flood of unauthenticated calls is throttled without hiding authenticated ones", async () => {
-  const call = { ...DENIED, call: `PUT /v1/kv/${"x".repeat(10_000)}` };
-  const flood = Array.from({ length: 100 }, () => call);
-  const authenticated = {};
-  const oneSecondLater = { ...call, tookMs: 1000 };
+  assertEquals(lines, []);
+});
 
-  const lines = await linesOf("control", ...flood, authenticated, oneSecondLater);
+Deno.test("audit = control logs a change of a key that was denied", async () => {
+  const lines = await linesOf("control", { ...KEY_CHANGE, ...DENIED });
 
-  // Ten calls of the flood are logged. The first line of the next second counts the other 90.
-  const [authenticatedLine, laterLine] = lines.slice(10);
-  assertEquals(lines.length, 12);
+  assertEquals(lines.length, 1);
+});
+
+Deno.test("audit = all logs a change of a key", async () => {
+  const lines = await linesOf("all", KEY_CHANGE);
+
+  assertEquals(lines.length, 1);
+});
+
+Deno.test("audit = off logs nothing, not even a denial", async () => {
+  const lines = await linesOf("off", CLUSTER_CHANGE, DENIED);
+
+  assertEquals(lines, []);
+});
+
+/** How many unauthenticated calls are logged in a second. */
+const ANONYMOUS_PER_SECOND = 10;
+const ANONYMOUS_CALL = { ...DENIED, call: `PUT /v1/kv/${"x".repeat(10_000)}` };
+const FLOOD = Array.from({ length: 100 }, () => ANONYMOUS_CALL);
+
+Deno.test("a flood of unauthenticated calls is throttled without hiding an authenticated one", async () => {
+  const lines = await linesOf("control", ...FLOOD, CLUSTER_CHANGE);
+
+  assertEquals(lines.length, ANONYMOUS_PER_SECOND + 1);
+  assertStringIncludes(lines.at(-1) ?? "", "/v1/switchover");
+});
+
+Deno.test("the first line of the next second counts the calls that were throttled", async () => {
+  const oneSecondLater = { ...ANONYMOUS_CALL, tookMs: 1000 };
+
+  const lines = await linesOf("control", ...FLOOD, CLUSTER_CHANGE, oneSecondLater);
+
+  const [_authenticated, ...nextSecond] = lines.slice(ANONYMOUS_PER_SECOND);
+  assertEquals(nextSecond.length, 1);
+  assertStringIncludes(nextSecond.join(), `suppressed=${FLOOD.length - ANONYMOUS_PER_SECOND}`);
+});
+
+Deno.test("the long path of an unauthenticated call is cut", async () => {
+  const lines = await linesOf("control", ...FLOOD, { ...ANONYMOUS_CALL, tookMs: 1000 });
+
   assertEquals(lines.filter((line) => line.length > 500), []);
-  assertEquals(authenticatedLine?.includes("/v1/switchover"), true);
-  assertEquals(laterLine?.includes("suppressed=90"), true);
+});
+
+Deno.test("summarizeRequest() returns null for a body without JSON fields", () => {
+  for (const body of ["", "{}", "no JSON"]) assertEquals(summarizeRequest(body), null, body);
+});
+
+Deno.test("summarizeRequest() shows the value of a harmless field", () => {
+  assertEquals(summarizeRequest('{"mode":"strict"}'), "mode=strict");
+});
+
+Deno.test("summarizeRequest() shows only the name of a field that may hold a secret", () => {
+  assertEquals(summarizeRequest('{"value":"secret","if_revision":3}'), "value if_revision=3");
+  assertEquals(summarizeRequest('{"sql":"alter role a password \'x\'"}'), "sql");
+});
+
+Deno.test("summarizeRequest() shows only the keys of an object", () => {
+  const body = '{"parameters":{"jit":null,"primary_conninfo":"password=x"}}';
+
+  assertEquals(summarizeRequest(body), "parameters=(jit,primary_conninfo)");
+});
+
+Deno.test("summarizeRequest() shows only the length of an array", () => {
+  assertEquals(summarizeRequest('{"success":[1,2]}'), "success[2]");
+});
+
+Deno.test("summarizeRequest() accepts a request that is already parsed", () => {
+  assertEquals(summarizeRequest({ key: "a", value: "b", node_id: 3 }), "key value node_id=3");
+});
+
+Deno.test("summarizeRequest() cuts a value after 100 characters", () => {
+  assertEquals(summarizeRequest(`{"mode":"${"x".repeat(1000)}"}`), `mode=${"x".repeat(100)}`);
 });

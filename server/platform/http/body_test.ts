@@ -8,7 +8,7 @@ const TIMEOUT_MS = 30_000;
 const LIMIT_BYTES = 5;
 
 /** Calls readBodyText() with a limit of five bytes, and cleans up its timer. */
-async function read(request: Request, timeoutMs = TIMEOUT_MS): Promise<string> {
+async function read(request: Request, { timeoutMs = TIMEOUT_MS } = {}): Promise<string> {
   const deadlines = new Deadlines(systemClock(), timeoutMs);
   try {
     return await readBodyText(request, LIMIT_BYTES, deadlines);
@@ -41,20 +41,43 @@ function requestOf(
   return { request, wasCancelled: () => cancelled };
 }
 
-for (const sized of [true, false]) {
-  const kind = sized ? "with a length" : "in chunks";
+/** A request whose body sends one byte, and then nothing until it is disposed. It announces more if `sized`. */
+function stalledRequest({ sized }: { readonly sized: boolean }): Disposable & { request: Request } {
+  let end = (): void => {};
+  const body = new ReadableStream<Uint8Array>({
+    start(controller): void {
+      controller.enqueue(new Uint8Array(1));
+      end = () => controller.close();
+    },
+  });
+  const headers = sized ? { "content-length": String(LIMIT_BYTES) } : {};
+  return { request: new Request("http://a/", { method: "POST", body, headers }), [Symbol.dispose]: end };
+}
 
-  Deno.test(`readBodyText() accepts a body ${kind} up to its limit`, async () => {
+for (const { framing, sized } of [{ framing: "with a length", sized: true }, { framing: "in chunks", sized: false }]) {
+  Deno.test(`readBodyText() accepts a body ${framing} up to its limit`, async () => {
     // Five bytes in UTF-8.
     const { request } = requestOf("büß", { sized });
+
     assertEquals(await read(request), "büß");
   });
 
-  Deno.test(`readBodyText() refuses a body ${kind} over its limit`, async () => {
+  Deno.test(`readBodyText() refuses a body ${framing} over its limit`, async () => {
     const { request } = requestOf("x".repeat(LIMIT_BYTES + 1), { sized });
+
     const error = await assertRejects(() => read(request), Problem);
 
-    assertEquals([error.code, error.status], ["too_large", 413]);
+    assertEquals(error.code, "too_large");
+    assertEquals(error.status, 413);
+  });
+
+  Deno.test(`readBodyText() times out on a stalled body ${framing}`, async () => {
+    using stalled = stalledRequest({ sized });
+
+    const error = await assertRejects(() => read(stalled.request, { timeoutMs: 1 }), Problem);
+
+    assertEquals(error.code, "request_timeout");
+    assertEquals(error.status, 408);
   });
 }
 
@@ -62,41 +85,34 @@ Deno.test("readBodyText() stops reading at its limit", async () => {
   const { request, wasCancelled } = requestOf("x".repeat(1000), { sized: false });
 
   await assertRejects(() => read(request), Problem);
+
   assert(wasCancelled());
 });
-
-for (const headers of [{}, { "content-length": "5" }]) {
-  const kind = "content-length" in headers ? "with a length" : "in chunks";
-
-  Deno.test(`readBodyText() times out on a stalled body ${kind}`, async () => {
-    let end = (): void => {};
-    const body = new ReadableStream<Uint8Array>({
-      start: (controller) => {
-        controller.enqueue(new Uint8Array(1));
-        end = () => controller.close();
-      },
-    });
-    const request = new Request("http://a/", { method: "POST", body, headers });
-    const error = await assertRejects(() => read(request, 1), Problem);
-
-    end();
-
-    assertEquals([error.code, error.status], ["request_timeout", 408]);
-  });
-}
 
 Deno.test("readBodyText() treats a missing body as empty", async () => {
   assertEquals(await read(new Request("http://a/")), "");
 });
 
-Deno.test("parseJsonObject() parses an object, and treats an empty text as an empty object", () => {
+Deno.test("parseJsonObject() parses an object", () => {
   assertEquals(parseJsonObject('{"a":1}'), { a: 1 });
+});
+
+Deno.test("parseJsonObject() treats an empty text as an empty object", () => {
   assertEquals(parseJsonObject(""), {});
 });
 
-for (const text of ["{", "null", "[]", "1", '"a"', " ", "\0"]) {
-  Deno.test(`parseJsonObject() refuses ${JSON.stringify(text)}`, () => {
+Deno.test("parseJsonObject() refuses invalid JSON", () => {
+  for (const text of ["{", " ", "\0"]) {
     const error = assertThrows(() => parseJsonObject(text), Problem);
-    assertEquals(error.code, "bad_request");
-  });
-}
+
+    assertEquals(error.code, "bad_request", text);
+  }
+});
+
+Deno.test("parseJsonObject() refuses JSON that is not an object", () => {
+  for (const text of ["null", "[]", "1", '"a"']) {
+    const error = assertThrows(() => parseJsonObject(text), Problem);
+
+    assertEquals(error.code, "bad_request", text);
+  }
+});

@@ -1,3 +1,6 @@
+// Tests the deadline of an API call. A change must not begin once its caller has stopped waiting, but one that has
+// committed a step must go on.
+
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import {
@@ -9,58 +12,81 @@ import {
 } from "./call_deadline.ts";
 import { Problem } from "./problem.ts";
 
-interface DeadlineFixture {
-  nowMs: number;
-  readonly caller: AbortController;
-  readonly deadline: CallDeadline;
+const TIMEOUT_MS = 50;
+
+/** A call with `TIMEOUT_MS` left, on a clock that only `pass()` advances. */
+function createCall(): { deadline: CallDeadline; pass(ms: number): void; disconnect(): void } {
+  const caller = new AbortController();
+  let nowMs = 100;
+  return {
+    deadline: createCallDeadline({
+      nowMs: () => nowMs,
+      endMs: nowMs + TIMEOUT_MS,
+      signal: caller.signal,
+      id: "change 1",
+    }),
+    pass: (ms) => void (nowMs += ms),
+    disconnect: () => caller.abort(),
+  };
 }
 
-/** A call with 50 ms left until its deadline. */
-function createFixture(): DeadlineFixture {
-  const caller = new AbortController();
-  const fixture = { nowMs: 100 };
-  const deadline = createCallDeadline({
-    nowMs: () => fixture.nowMs,
-    endMs: 150,
-    signal: caller.signal,
-    id: "change 1",
-  });
-  return Object.assign(fixture, { caller, deadline });
+function requestWithTimeout(value: string): Request {
+  return new Request("http://a/", { headers: { "X-Pgraft-Timeout-Ms": value } });
 }
+
+Deno.test("remainingMs() counts down to the deadline", () => {
+  const call = createCall();
+  assertEquals(call.deadline.remainingMs(), TIMEOUT_MS);
+
+  call.pass(TIMEOUT_MS);
+
+  assertEquals(call.deadline.remainingMs(), 0);
+});
 
 Deno.test("requireTimeLeft() throws once the deadline has passed", () => {
-  const fixture = createFixture();
-  requireTimeLeft(fixture.deadline);
-  assertEquals(fixture.deadline.remainingMs(), 50);
+  const call = createCall();
+  requireTimeLeft(call.deadline);
 
-  fixture.nowMs = 150;
-  const { code } = assertThrows(() => requireTimeLeft(fixture.deadline), Problem);
-  assertEquals([code, fixture.deadline.remainingMs()], ["no_quorum", 0]);
+  call.pass(TIMEOUT_MS);
+
+  const error = assertThrows(() => requireTimeLeft(call.deadline), Problem);
+  assertEquals(error.code, "no_quorum");
 });
 
 Deno.test("requireTimeLeft() throws once the caller has disconnected", () => {
-  const { caller, deadline } = createFixture();
-  caller.abort();
+  const call = createCall();
 
-  assertMatch(assertThrows(() => requireTimeLeft(deadline), Problem).message, SERVE.requestHadNoEffect);
+  call.disconnect();
+
+  const error = assertThrows(() => requireTimeLeft(call.deadline), Problem);
+  assertMatch(error.message, SERVE.requestHadNoEffect);
 });
 
-Deno.test("requireTimeLeft() does not throw once a step has been committed, or without a deadline", () => {
-  const fixture = createFixture();
-  fixture.deadline.markCommitted();
-  fixture.nowMs = 1000;
-  fixture.caller.abort();
+Deno.test("requireTimeLeft() does not throw once a step has been committed", () => {
+  const call = createCall();
+  call.deadline.markCommitted();
 
-  requireTimeLeft(fixture.deadline);
+  call.pass(20 * TIMEOUT_MS);
+  call.disconnect();
+
+  requireTimeLeft(call.deadline);
+});
+
+Deno.test("requireTimeLeft() does not throw without a deadline", () => {
   requireTimeLeft(NO_CALL_DEADLINE);
 });
 
-Deno.test("clientTimeoutOf() accepts only a whole number of milliseconds", () => {
-  const timeoutOf = (value?: string): number =>
-    clientTimeoutOf(new Request("http://a/", { headers: value === undefined ? {} : { "X-Pgraft-Timeout-Ms": value } }));
+Deno.test("clientTimeoutOf() is infinite without the header", () => {
+  assertEquals(clientTimeoutOf(new Request("http://a/")), Infinity);
+});
 
-  assertEquals([timeoutOf(), timeoutOf("0"), timeoutOf("4750")], [Infinity, 0, 4750]);
+Deno.test("clientTimeoutOf() reads the header as milliseconds", () => {
+  assertEquals(clientTimeoutOf(requestWithTimeout("0")), 0);
+  assertEquals(clientTimeoutOf(requestWithTimeout("4750")), 4750);
+});
+
+Deno.test("clientTimeoutOf() rejects anything but a plain whole number in its range", () => {
   for (const value of ["", "-1", "1.5", "5s", "1e3", "9999999999"]) {
-    assertThrows(() => timeoutOf(value), Problem, "an integer");
+    assertThrows(() => clientTimeoutOf(requestWithTimeout(value)), Problem, "an integer");
   }
 });

@@ -1,5 +1,6 @@
-// Tests who may call the API of a running node, over TCP and over its Unix socket.
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+// Tests who may call the API of a running node, over TCP and over its Unix socket. `withNode()` starts a single
+// node without PostgreSQL.
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { type ApiTestNode, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 
 /** Sends a request such as "GET /v1/config" without a token. */
@@ -7,14 +8,14 @@ async function fetchWithoutToken(
   { api }: Pick<ApiTestNode, "api">,
   route: string,
   headers: Record<string, string> = {},
-): Promise<readonly [status: number, text: string]> {
+): Promise<{ status: number; text: string }> {
   const [method = "", path = ""] = route.split(" ");
   const response = await fetch(`http://${api}${path}`, {
     method,
     headers: method === "GET" ? headers : { "content-type": "application/json", ...headers },
     body: method === "GET" ? null : "{}",
   });
-  return [response.status, await response.text()];
+  return { status: response.status, text: await response.text() };
 }
 
 /** Routes that no local program, and no client of a local proxy, may call without a token. */
@@ -26,33 +27,48 @@ const PROTECTED_ROUTES = [
   "POST /v1/pause",
 ];
 
-Deno.test("a client on loopback needs a token, except for health checks and metrics", () =>
+Deno.test("a client on loopback without a token is refused with a hint at the Unix socket", () =>
   withNode(async (node) => {
+    const direct = {};
+    const throughProxy = { "x-forwarded-for": "203.0.113.9" };
+
     for (const route of PROTECTED_ROUTES) {
-      for (const headers of [{}, { "x-forwarded-for": "203.0.113.9" }]) {
-        const [status, text] = await fetchWithoutToken(node, route, headers);
+      for (const headers of [direct, throughProxy]) {
+        const { status, text } = await fetchWithoutToken(node, route, headers);
+
         assertEquals(status, 401, route);
         assertStringIncludes(text, `--unix-socket ${node.socket}`);
       }
     }
-    for (const path of ["/livez", "/readyz", "/metrics"]) {
-      const [status] = await fetchWithoutToken(node, `GET ${path}`);
-      assertEquals(status, 200, path);
+  }));
+
+Deno.test("health checks and metrics need no token", () =>
+  withNode(async (node) => {
+    for (const route of ["GET /livez", "GET /readyz", "GET /metrics"]) {
+      const { status } = await fetchWithoutToken(node, route);
+
+      assertEquals(status, 200, route);
     }
   }));
 
-Deno.test("the Unix socket is accessible only to its owner, who needs no token", () =>
+Deno.test("the Unix socket is accessible only to its owner", () =>
   withNode(async ({ socket }) => {
     const { mode } = await Deno.lstat(socket);
-    assertEquals((mode ?? 0) & 0o777, 0o600);
 
+    assertEquals((mode ?? 0) & 0o777, 0o600);
+  }));
+
+Deno.test("a client of the Unix socket may write without a token, whatever its host and origin", () =>
+  withNode(async ({ socket }) => {
     using client = Deno.createHttpClient({ proxy: { transport: "unix", path: socket } });
+
     const response = await fetch("http://any.name/v1/kv/a", {
       client,
       method: "PUT",
       headers: { origin: "http://any.name" },
       body: '{"value":"b"}',
     });
+
     assertEquals(response.status, 200);
-    assert((await response.text()).includes("revision"));
+    assertStringIncludes(await response.text(), "revision");
   }));

@@ -3,106 +3,192 @@
 import { assertEquals } from "@std/assert";
 import { CONNECTION_BYTES, ConnectionTable, HTTP_LISTENER_LIMITS, type HttpConnection } from "./connection_table.ts";
 
+const LIMITS = { maxConnections: 16, firstRequestMs: 10, stallMs: 30, unauthenticatedMs: 50, idleMs: 60 };
+
+interface Fixture {
+  readonly table: ConnectionTable;
+  /** The names of the connections that the table has closed. */
+  readonly closed: string[];
+  /** Adds an unauthenticated connection. `active` counts its requests in progress. */
+  connect(name: string, state?: Partial<HttpConnection>): HttpConnection;
+  connectUnauthenticated(...names: string[]): void;
+  connectAuthenticated(...names: string[]): void;
+}
+
 /**
- * A table with eight slots for unauthenticated clients and eight for authenticated ones. `connect()` adds a
- * connection, whose address is the first letter of its name. `closed` lists the names of those that the table has
- * closed.
+ * A table with eight slots for unauthenticated clients and eight for authenticated ones. A connection's address is the
+ * first letter of its name, and all are opened at time 0.
  */
-function createTable(): { table: ConnectionTable; closed: string[]; connect(name: string): HttpConnection } {
-  const table = new ConnectionTable({
-    ...HTTP_LISTENER_LIMITS,
-    maxConnections: 16,
-    firstRequestMs: 10,
-    stallMs: 30,
-    unauthenticatedMs: 50,
-    idleMs: 60,
-  });
+function createTable(): Fixture {
+  const table = new ConnectionTable({ ...HTTP_LISTENER_LIMITS, ...LIMITS });
   const closed: string[] = [];
-  return { table, closed, connect: (name) => table.add(name.charAt(0), 0, () => closed.push(name)) };
+
+  function connect(name: string, state: Partial<HttpConnection> = {}): HttpConnection {
+    return Object.assign(table.add(name.charAt(0), 0, () => closed.push(name)), state);
+  }
+  return {
+    table,
+    closed,
+    connect,
+    connectUnauthenticated: (...names) => names.forEach((name) => connect(name)),
+    connectAuthenticated: (...names) => names.forEach((name) => table.trust(connect(name))),
+  };
 }
 
-// The connections in their order of arrival, and the one that is closed. Upper case means authenticated.
-for (
-  const [what, names, expected] of [
-    ["one address gets at most three quarters of the unauthenticated slots", "a1 a2 a3 a4 a5 a6 a7", "a1"],
-    ["the address with the most unauthenticated clients loses its oldest", "b1 a1 a2 a3 c1 d1 e1 f1 g1", "a1"],
-    ["a flood evicts no authenticated client", "A1 A2 a1 a2 a3 a4 a5 a6 a7", "a1"],
-    [
-      "a flood from many addresses spares the new connection of an address that has authenticated",
-      "A1 a2 b1 c1 d1 e1 f1 g1 h1 i1",
-      "b1",
-    ],
-    ["the address with the most authenticated connections loses one to a newcomer", "B1 A1 A2 A3 A4 A5 A6 A7 C1", "a1"],
-  ] as const
-) {
-  Deno.test(what, () => {
-    const { table, closed, connect } = createTable();
-    for (const name of names.split(" ")) {
-      const connection = connect(name.toLowerCase());
-      if (/^[A-Z]/.test(name)) table.trust(connection);
-    }
+Deno.test("one address gets at most three quarters of the unauthenticated slots", () => {
+  const { table, closed, connectUnauthenticated } = createTable();
 
-    assertEquals(closed.join(" "), expected);
-    assertEquals(table.stats().connections, names.split(" ").length - 1);
-  });
-}
+  connectUnauthenticated("a1", "a2", "a3", "a4", "a5", "a6", "a7");
 
-Deno.test("unread responses count against the memory of unauthenticated clients until they are released", () => {
+  assertEquals(closed, ["a1"]);
+  assertEquals(table.stats().connections, 6);
+});
+
+Deno.test("the address with the most unauthenticated clients loses its oldest", () => {
+  const { table, closed, connectUnauthenticated } = createTable();
+
+  connectUnauthenticated("b1", "a1", "a2", "a3", "c1", "d1", "e1", "f1", "g1");
+
+  assertEquals(closed, ["a1"]);
+  assertEquals(table.stats().connections, 8);
+});
+
+Deno.test("a flood evicts no authenticated client", () => {
+  const { table, closed, connectAuthenticated, connectUnauthenticated } = createTable();
+  connectAuthenticated("admin1", "admin2");
+
+  connectUnauthenticated("a1", "a2", "a3", "a4", "a5", "a6", "a7");
+
+  assertEquals(closed, ["a1"]);
+  assertEquals(table.stats().connections, 8);
+});
+
+Deno.test("a flood from many addresses spares the new connection of an address that has authenticated", () => {
+  const { table, closed, connectAuthenticated, connectUnauthenticated } = createTable();
+  connectAuthenticated("a1");
+
+  connectUnauthenticated("a2", "b1", "c1", "d1", "e1", "f1", "g1", "h1", "i1");
+
+  assertEquals(closed, ["b1"]);
+  assertEquals(table.stats().connections, 9);
+});
+
+Deno.test("the address with the most authenticated connections loses one to a newcomer", () => {
+  const { table, closed, connectAuthenticated } = createTable();
+  connectAuthenticated("b1", "a1", "a2", "a3", "a4", "a5", "a6", "a7");
+
+  connectAuthenticated("c1");
+
+  assertEquals(closed, ["a1"]);
+  assertEquals(table.stats().connections, 8);
+});
+
+// `hold()` charges a connection for an unread response, and a negative amount releases the charge. Each
+// `CONNECTION_BYTES` take up one more slot.
+
+Deno.test("unread responses take up the slots of unauthenticated clients", () => {
   const { table, closed, connect } = createTable();
-  const [first, second] = [connect("a1"), connect("b1")];
+  const lighter = connect("a1");
+  const heavier = connect("b1");
+
+  table.hold(heavier, 4 * CONNECTION_BYTES);
+  table.hold(lighter, 3 * CONNECTION_BYTES);
+
+  assertEquals(closed, ["b1"]);
+});
+
+Deno.test("a response that has been read frees its slots", () => {
+  const { table, closed, connect } = createTable();
+  const first = connect("a1");
+  const second = connect("b1");
 
   table.hold(first, 4 * CONNECTION_BYTES);
   table.hold(first, -4 * CONNECTION_BYTES);
   table.hold(second, 4 * CONNECTION_BYTES);
+
   assertEquals(closed, []);
-
-  table.hold(first, 3 * CONNECTION_BYTES);
-  assertEquals(closed, ["b1"]);
 });
 
-Deno.test("each time limit closes only its own kind of connection", () => {
+/** Asserts that the table's only connection stays open for `limitMs`, and no longer. */
+function assertClosedAfter(table: ConnectionTable, closed: string[], limitMs: number): void {
+  table.closeExpired(limitMs);
+  assertEquals(closed, []);
+  table.closeExpired(limitMs + 1);
+  assertEquals(closed.length, 1);
+}
+
+Deno.test("a connection without a request is closed after firstRequestMs", () => {
   const { table, closed, connect } = createTable();
-  connect("silent");
-  connect("unauthenticated").active = 1;
 
-  for (
-    const [name, state] of Object.entries({
-      stalled: { active: 1, stalledSinceMs: 0 },
-      idle: { idleSinceMs: 0 },
-      watching: { active: 1 },
-    })
-  ) {
-    table.trust(Object.assign(connect(name), state));
-  }
-  const closedAt = (nowMs: number): string[] => {
-    table.closeExpired(nowMs);
-    return closed.splice(0);
-  };
+  connect("a");
 
-  assertEquals(closedAt(10), []);
-  assertEquals(closedAt(11), ["silent"]);
-  assertEquals(closedAt(31), ["stalled"]);
-  assertEquals(closedAt(51), ["unauthenticated"]);
-  assertEquals(closedAt(61), ["idle"]);
-  assertEquals(closedAt(1000), []);
+  assertClosedAfter(table, closed, LIMITS.firstRequestMs);
 });
 
-Deno.test("an address that repeats TLS handshakes without authenticating is throttled, and others are not", () => {
-  const { table, connect } = createTable();
-  for (let count = 0; count < 200; count++) {
-    table.delete(Object.assign(connect("a"), { isCostly: true }));
-  }
-  assertEquals(["a", "b"].map((name) => table.admitCostly(connect(name))), [false, true]);
+Deno.test("an unauthenticated connection is closed after unauthenticatedMs, even during a request", () => {
+  const { table, closed, connect } = createTable();
 
-  // The allowance recovers with time.
+  connect("a", { active: 1 });
+
+  assertClosedAfter(table, closed, LIMITS.unauthenticatedMs);
+});
+
+Deno.test("an authenticated connection that stops reading is closed after stallMs", () => {
+  const { table, closed, connect } = createTable();
+
+  table.trust(connect("a", { active: 1, stalledSinceMs: 0 }));
+
+  assertClosedAfter(table, closed, LIMITS.stallMs);
+});
+
+Deno.test("an authenticated connection without a further request is closed after idleMs", () => {
+  const { table, closed, connect } = createTable();
+
+  table.trust(connect("a", { idleSinceMs: 0 }));
+
+  assertClosedAfter(table, closed, LIMITS.idleMs);
+});
+
+Deno.test("an authenticated connection stays open during a request of any length", () => {
+  const { table, closed, connect } = createTable();
+  table.trust(connect("a", { active: 1 }));
+
   table.closeExpired(1000);
+
+  assertEquals(closed, []);
+});
+
+/** How many costly connections of one address may end unauthenticated before it is throttled. */
+const HANDSHAKE_BURST = 200;
+
+/** A table in which address "a" has used up its burst. */
+function tableAfterHandshakeFlood(): Fixture {
+  const fixture = createTable();
+  for (let n = 0; n < HANDSHAKE_BURST; n++) fixture.table.delete(fixture.connect("a", { isCostly: true }));
+  return fixture;
+}
+
+Deno.test("only the address that repeats TLS handshakes without authenticating is throttled", () => {
+  const { table, connect } = tableAfterHandshakeFlood();
+
+  assertEquals(table.admitCostly(connect("a")), false);
+  assertEquals(table.admitCostly(connect("b")), true);
+});
+
+Deno.test("a throttled address is admitted again a second later", () => {
+  const { table, connect } = tableAfterHandshakeFlood();
+
+  // The periodic check of time limits also refills the allowance.
+  table.closeExpired(1000);
+
   assertEquals(table.admitCostly(connect("a")), true);
 });
 
 Deno.test("an address that leaves large TLS responses unread is throttled sooner", () => {
   const { table, connect } = createTable();
-  for (let count = 0; count < 100; count++) {
-    const connection = Object.assign(connect("a"), { isCostly: true });
+
+  for (let n = 0; n < HANDSHAKE_BURST / 2; n++) {
+    const connection = connect("a", { isCostly: true });
     table.hold(connection, CONNECTION_BYTES);
     table.delete(connection);
   }
@@ -110,11 +196,11 @@ Deno.test("an address that leaves large TLS responses unread is throttled sooner
   assertEquals(table.admitCostly(connect("a")), false);
 });
 
-Deno.test("an address that exceeds the input limit over TLS is throttled after a few connections", () => {
+Deno.test("an address that exceeds the input limit over TLS is throttled after eight connections", () => {
   const { table, connect } = createTable();
-  for (let count = 0; count < 8; count++) {
-    const connection = Object.assign(connect("a"), { isCostly: true });
-    table.countInput(connection, HTTP_LISTENER_LIMITS.unauthenticatedInputBytes + 1);
+
+  for (let n = 0; n < 8; n++) {
+    table.countInput(connect("a", { isCostly: true }), HTTP_LISTENER_LIMITS.unauthenticatedInputBytes + 1);
   }
 
   assertEquals(table.admitCostly(connect("a")), false);

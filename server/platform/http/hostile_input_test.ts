@@ -1,6 +1,7 @@
 // Floods the API port and the peer port with input that never becomes a valid request. The server must disconnect the
-// client by the amount of input alone.
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+// client by the amount of input alone. The API speaks HTTP/1, and the peer port, on which nodes call each other,
+// HTTP/2. A "sweep" is the listener's check of its time limits, once a second.
+import { assertEquals, assertGreater, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
 import { writeAll } from "../../../base/mod.ts";
@@ -12,7 +13,7 @@ import { connect, HOST, readAll, withHttpListener } from "../../../tests/kits/se
 import { createPeerDialer } from "../peers/dialer.ts";
 import type { TlsSource, TlsStore } from "../tls/store.ts";
 import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "./connection_table.ts";
-import { listenHttp1 } from "./http1.ts";
+import { type Http1Options, listenHttp1 } from "./http1.ts";
 
 /** More than any limit and the kernel's buffers together. A flood that gets this far has not been stopped. */
 const FLOOD_BYTES = 48 << 20;
@@ -45,6 +46,7 @@ interface Port extends AsyncDisposable {
   requests(): number;
 }
 
+/** Any Authorization header authenticates. /wait never responds, and /large returns `LARGE_RESPONSE`. */
 async function openApi({ hasTls }: { hasTls: boolean }): Promise<Port> {
   let requests = 0;
   const clock = manualClock();
@@ -137,53 +139,64 @@ class HostileClient implements Disposable {
 }
 
 /** Asserts that the one client was disconnected for its input. */
-function assertCountedOnce(port: Port): void {
-  assertEquals([port.stats()?.disconnects.bad_input, port.stats()?.connections], [1, 0]);
+function assertDroppedForBadInput(port: Port): void {
+  assertEquals(port.stats()?.disconnects.bad_input, 1);
+  assertEquals(port.stats()?.connections, 0);
 }
 
-/** Each flood's description, its port, what is sent once, and what is then repeated. */
+/** Each flood sends its `start` once, and then repeats its `repeated` without end. */
 const FLOODS = [
-  ["requests with an unknown expectation", openApi, "", get("expect: a\r\n")],
-  ["requests that expect 100 Continue", openApi, "", get("expect: 100-continue\r\n")],
-  ["requests without a host", openApi, "", "GET / HTTP/1.1\r\n\r\n"],
-  ["empty lines", openApi, "", "\r\n"],
-  ["an endless header", openApi, "GET / HTTP/1.1\r\n", "a: b\r\n"],
-  ["endless white space in a header", openApi, "GET / HTTP/1.1\r\na:", " "],
-  ["an endless body", openApi, post("/", ENDLESS_LENGTH), "a"],
-  ["tiny chunks", openApi, CHUNKED, "1\r\na\r\n"],
-  ["an endless chunk extension", openApi, `${CHUNKED}1;`, "a"],
-  ["HTTP/2 PING frames", openPeerPort, HTTP2_PREFACE, frame(FRAME_TYPE.ping, "12345678")],
-  ["HTTP/2 SETTINGS frames", openPeerPort, HTTP2_PREFACE, frame(FRAME_TYPE.settings, "")],
-  ["HTTP/2 frames of an unknown type", openPeerPort, HTTP2_PREFACE, frame(FRAME_TYPE.unknown, "a")],
-] as const;
+  { what: "requests with an unknown expectation", open: openApi, repeated: get("expect: a\r\n") },
+  { what: "requests that expect 100 Continue", open: openApi, repeated: get("expect: 100-continue\r\n") },
+  { what: "requests without a host", open: openApi, repeated: "GET / HTTP/1.1\r\n\r\n" },
+  { what: "empty lines", open: openApi, repeated: "\r\n" },
+  { what: "an endless header", open: openApi, start: "GET / HTTP/1.1\r\n", repeated: "a: b\r\n" },
+  { what: "endless white space in a header", open: openApi, start: "GET / HTTP/1.1\r\na:", repeated: " " },
+  { what: "an endless body", open: openApi, start: post("/", ENDLESS_LENGTH), repeated: "a" },
+  { what: "tiny chunks", open: openApi, start: CHUNKED, repeated: "1\r\na\r\n" },
+  { what: "an endless chunk extension", open: openApi, start: `${CHUNKED}1;`, repeated: "a" },
+  {
+    what: "HTTP/2 PING frames",
+    open: openPeerPort,
+    start: HTTP2_PREFACE,
+    repeated: frame(FRAME_TYPE.ping, "12345678"),
+  },
+  {
+    what: "HTTP/2 SETTINGS frames",
+    open: openPeerPort,
+    start: HTTP2_PREFACE,
+    repeated: frame(FRAME_TYPE.settings, ""),
+  },
+  { what: "unknown HTTP/2 frames", open: openPeerPort, start: HTTP2_PREFACE, repeated: frame(FRAME_TYPE.unknown, "a") },
+];
 
-for (const [what, open, start, repeated] of FLOODS) {
-  for (const hasTls of [true, false]) {
-    Deno.test(`an unauthenticated client that sends ${what} ${hasTls ? "with" : "without"} TLS is disconnected`, async () => {
+for (const { what, open, start = "", repeated } of FLOODS) {
+  for (const [transport, hasTls] of Object.entries({ "with TLS": true, "without TLS": false })) {
+    Deno.test(`an unauthenticated client that sends ${what} ${transport} is disconnected`, async () => {
       await using port = await open({ hasTls });
       using attacker = await HostileClient.connect(port, { hasTls });
 
       await attacker.send(start);
       await attacker.assertCutOff(repeated);
 
-      assertCountedOnce(port);
+      assertDroppedForBadInput(port);
     });
   }
 }
 
-for (const [what, repeated] of [["garbage", "a"], ["empty lines", "\r\n"], ["requests", get()]] as const) {
-  Deno.test(`an unauthenticated client that leaves responses unread and then sends ${what} is disconnected`, async () => {
+for (const [what, repeated] of Object.entries({ garbage: "a", "empty lines": "\r\n", requests: get() })) {
+  Deno.test(`an unauthenticated client with unread responses that sends ${what} is disconnected`, async () => {
     await using api = await openApi({ hasTls: true });
     using attacker = await HostileClient.connect(api, { hasTls: true });
 
     await attacker.leaveResponsesUnread(api);
     await attacker.assertCutOff(repeated);
 
-    assertCountedOnce(api);
+    assertDroppedForBadInput(api);
   });
 }
 
-Deno.test("an unauthenticated client that leaves responses unread cannot keep sending after its close_notify", async () => {
+Deno.test("an unauthenticated client with unread responses cannot keep sending after its close_notify", async () => {
   await using api = await openApi({ hasTls: true });
   using attacker = await HostileClient.connect(api, { hasTls: true });
 
@@ -195,22 +208,25 @@ Deno.test("an unauthenticated client that leaves responses unread cannot keep se
 Deno.test("an unauthenticated client that sends TLS KeyUpdate messages between its data is disconnected", async () => {
   await using port = await openPeerPort({ hasTls: true });
   using attacker = await HostileClient.connect(port, { hasTls: true });
+  const headerOfIgnored16KbFrame = "\0\x40\0\xee\0\0\0\0\0";
+  // Deno itself refuses more than 32 KeyUpdates in a row, so a byte of the frame comes after every 20.
+  const keyUpdatesAndOneByte = (): Uint8Array => Buffer.concat([attacker.tls.keyUpdates(20), attacker.encode("a")]);
 
-  // The start of a frame of 16 KB, which is to be ignored. Deno itself refuses more than 32 KeyUpdates in a row.
-  await attacker.send(`${HTTP2_PREFACE}\0\x40\0\xee\0\0\0\0\0`);
-  await attacker.assertCutOff(() => Buffer.concat([attacker.tls.keyUpdates(20), attacker.encode("a")]));
+  await attacker.send(HTTP2_PREFACE + headerOfIgnored16KbFrame);
+  await attacker.assertCutOff(keyUpdatesAndOneByte);
 
-  assertCountedOnce(port);
+  assertDroppedForBadInput(port);
 });
 
 /** The header of a ClientHello of 64 KB, and a record with one more byte of it. */
 const ENDLESS_HELLO = { start: "\x16\x03\x01\x00\x04\x01\x00\xff\x00", record: "\x16\x03\x01\x00\x01a" };
 
 for (const [name, open] of [["the API", openApi], ["the peer port", openPeerPort]] as const) {
-  Deno.test(`an unauthenticated client whose TLS handshake with ${name} causes no event is disconnected before a sweep`, async () => {
+  Deno.test(`a client that sends ${name} an endless ClientHello is disconnected before a sweep`, async () => {
     await using port = await open({ hasTls: true });
     using attacker = await HostileClient.connect(port, { hasTls: false });
 
+    // The listener sets a timer when a handshake begins.
     const timers = port.clock.timers();
     await attacker.send(ENDLESS_HELLO.start);
     // If the records came in the same read, Deno would fail the handshake.
@@ -224,7 +240,7 @@ for (const [name, open] of [["the API", openApi], ["the peer port", openPeerPort
     });
 
     await waitFor("the connection is closed", () => port.stats()?.connections === 0);
-    assertCountedOnce(port);
+    assertDroppedForBadInput(port);
   });
 }
 
@@ -232,10 +248,11 @@ Deno.test("an unauthenticated client cannot keep sending after its redirect to H
   await using api = await openApi({ hasTls: true });
   using attacker = await HostileClient.connect(api, { hasTls: false });
 
+  // A browser's navigation over plain HTTP is redirected.
   await attacker.send(get("sec-fetch-dest: document\r\n"));
   await attacker.assertCutOff("a");
 
-  assertCountedOnce(api);
+  assertDroppedForBadInput(api);
 });
 
 Deno.test("an authenticated client that keeps sending a body that no handler reads is disconnected", async () => {
@@ -245,33 +262,58 @@ Deno.test("an authenticated client that keeps sending a body that no handler rea
   await client.send(post("/wait", `authorization: a\r\n${ENDLESS_LENGTH}`));
   await client.assertCutOff("a");
 
-  assertCountedOnce(api);
+  assertDroppedForBadInput(api);
 });
 
-Deno.test("an unauthenticated client is asked to reconnect before its input limit, and an authenticated one never", () =>
-  withHttpListener({ unauthenticatedInputBytes: 16 << 10 }, ({ headers }, { trust }) => {
-    if (headers.has("authorization")) trust("token a");
-    return new Response("hello");
-  }, async (listener, url, client) => {
-    for (const headers of [{}, { authorization: "a" }]) {
-      let closes = 0;
-      for (let count = 0; count < 40; count++) {
-        const response = await fetch(url, { client, headers });
-        assertEquals(await response.text(), "hello");
-        if (response.headers.get("connection") === "close") closes += 1;
-      }
-      assertEquals(closes > 0, !("authorization" in headers));
-    }
+/** Responds with "hello". Any Authorization header authenticates. */
+const hello: Http1Options["handler"] = ({ headers }, { trust }) => {
+  if (headers.has("authorization")) trust("token a");
+  return new Response("hello");
+};
+
+const SMALL_INPUT_LIMIT = { unauthenticatedInputBytes: 16 << 10 };
+
+/** Sends enough valid requests to reach `SMALL_INPUT_LIMIT`, and counts the responses that ask to reconnect. */
+async function countReconnects(url: string, init: RequestInit & { client: Deno.HttpClient }): Promise<number> {
+  let reconnects = 0;
+  for (let n = 0; n < 40; n++) {
+    const response = await fetch(url, init);
+    assertEquals(await response.text(), "hello");
+    if (response.headers.get("connection") === "close") reconnects += 1;
+  }
+  return reconnects;
+}
+
+Deno.test("an honest unauthenticated client is asked to reconnect before it reaches its input limit", () =>
+  withHttpListener(SMALL_INPUT_LIMIT, hello, async (listener, url, client) => {
+    const reconnects = await countReconnects(url, { client });
+
+    assertGreater(reconnects, 0);
     assertEquals(listener.stats().disconnects.bad_input, 0);
   }));
 
-Deno.test("a request without a host or with an unknown expectation is refused before the handler", () =>
-  withHttpListener({}, () => new Response("hello"), async (listener) => {
-    for (const [request, status] of [["GET / HTTP/1.1\r\n\r\n", 400], [get("expect: a\r\n"), 417]] as const) {
+Deno.test("an authenticated client is never asked to reconnect", () =>
+  withHttpListener(SMALL_INPUT_LIMIT, hello, async (listener, url, client) => {
+    const reconnects = await countReconnects(url, { client, headers: { authorization: "a" } });
+
+    assertEquals(reconnects, 0);
+    assertEquals(listener.stats().disconnects.bad_input, 0);
+  }));
+
+const REFUSED_REQUESTS = [
+  { flaw: "without a host", request: "GET / HTTP/1.1\r\n\r\n", statusLine: /^HTTP\/1.1 400 / },
+  { flaw: "with an unknown expectation", request: get("expect: a\r\n"), statusLine: /^HTTP\/1.1 417 / },
+];
+
+for (const { flaw, request, statusLine } of REFUSED_REQUESTS) {
+  Deno.test(`a request ${flaw} is refused before the handler`, () =>
+    withHttpListener({}, hello, async (listener) => {
       using conn = await connect(listener);
+
       await writeAll(conn, request);
       const response = await readAll(conn);
-      assertMatch(response, new RegExp(`^HTTP/1.1 ${status} `));
-      assert(!response.includes("hello"));
-    }
-  }));
+
+      assertMatch(response, statusLine);
+      assertNotMatch(response, /hello/);
+    }));
+}

@@ -1,6 +1,7 @@
 // Tests the API against its OpenAPI document, by sending a sample request for every route to a single node without
-// PostgreSQL. A new route needs a sample here.
-import { assert, assertEquals, assertMatch } from "@std/assert";
+// PostgreSQL. A new route needs a sample here. On such a node, a route that needs a database responds with 409, one
+// about a database node with 404, and a load balancer's check for a role with 503.
+import { assert, assertEquals, assertGreater, assertMatch } from "@std/assert";
 import * as v from "valibot";
 import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { schemaViolations } from "../../../tests/kits/server/api/schema_kit.ts";
@@ -10,7 +11,7 @@ import type { JsonSchema } from "./contract.ts";
 import { jsonSchemaOf } from "./openapi.ts";
 import { isMutatingRoute } from "./route.ts";
 
-/** A request for each route that imitates Patroni or ramd. */
+/** A request for each route that imitates Patroni, or ramd, a cluster manager that pgraft replaces. */
 const FOREIGN_ROUTE_SAMPLES = [
   ["GET /liveness", { status: 200 }],
   ["GET /prometheus", { status: 200 }],
@@ -252,94 +253,32 @@ function nameOf({ method, path }: { method: string; path: string }): string {
   return `${method} ${path}`;
 }
 
-async function sendSample(
-  node: ApiTestNode,
-  route: string,
-  { path, body, endless = false }: Omit<Sample, "status">,
-  extraHeaders: Record<string, string> = {},
-): Promise<ApiTestResponse> {
-  const [method = "", routePath = ""] = route.split(" ");
-  if (body === LEARNER) {
-    body = { ...LEARNER, raft_address: await node.newcomer(LEARNER.id) };
-  }
-
-  if (!endless) return await node.ask(method, path ?? routePath, body, extraHeaders);
-  const response = await node.fetch(path ?? routePath, {
-    method,
-    headers: body === undefined ? {} : { "content-type": "application/json" },
-    body: body === undefined ? null : JSON.stringify(body),
-  });
-
+/** Reads only the first line of an endless response. */
+async function firstLineOf(response: Response): Promise<ApiTestResponse> {
   const reader = response.body?.getReader();
   const { value } = await reader?.read() ?? {};
   await reader?.cancel();
+
   const text = new TextDecoder().decode(value);
-  const [first = ""] = text.split("\n");
+  const [firstLine = ""] = text.split("\n");
   const { status, headers } = response;
   const isJson = headers.get("content-type")?.includes("json");
-  return { status, headers, body: isJson ? JSON.parse(first) : { text } };
+  return { status, headers, body: isJson ? JSON.parse(firstLine) : { text } };
 }
 
-Deno.test("the OpenAPI document describes every route once, with its path parameters", () =>
-  withNode(async (node) => {
-    const document = await documentOf(node);
-    assertMatch(document.openapi, /^3\.1\./);
-    const described = Object.values(document.paths).flatMap((methods) => Object.values(methods));
+async function sendSample(
+  node: ApiTestNode,
+  route: string,
+  sample: Sample,
+  headers: Record<string, string> = {},
+): Promise<ApiTestResponse> {
+  const [method = "", routePath = ""] = route.split(" ");
+  const path = sample.path ?? routePath;
+  if (sample.endless) return await firstLineOf(await node.fetch(path, { method }));
 
-    for (const route of ROUTES) operationOf(document, nameOf(route));
-    assertEquals(described.length, ROUTES.length);
-    const ids = described.map(({ operationId }) => operationId);
-    assertEquals(new Set(ids).size, ids.length);
-
-    for (const { path, method } of ROUTES) {
-      const operation = operationOf(document, `${method} ${path}`);
-      const inPath = (operation.parameters ?? []).filter((parameter) => parameter.in === "path");
-      assertEquals(inPath.map(({ name }) => name), [...path.matchAll(/:(\w+)/g)].map(([, name]) => name ?? ""));
-    }
-  }));
-
-Deno.test("every route's response matches the OpenAPI document", () =>
-  withNode(async (node) => {
-    const document = await documentOf(node);
-    const sampled = SAMPLES.map(([route]) => route);
-    assertEquals(ROUTES.map(nameOf).filter((name) => !sampled.includes(name)), [], "these routes have no sample");
-
-    for (const [route, sample] of SAMPLES) {
-      const response = await sendSample(node, route, sample);
-      assertEquals(response.status, sample.status, `${route}: ${JSON.stringify(response.body)}`);
-      assertMatchesDocument(document, route, response);
-    }
-  }));
-
-Deno.test("every replicated change can be cancelled in advance, and otherwise reports its commit", () =>
-  withNode(async ({ ask, ...node }) => {
-    const mutatingRoutes = new Set(ROUTES.filter(isMutatingRoute).map(nameOf));
-    const stateOf = async (method: string, id: string): Promise<unknown> =>
-      (await ask(method, `/v1/changes/${id}`)).body.state;
-    let checked = 0;
-    for (const [route, sample] of SAMPLES) {
-      const isChange = mutatingRoutes.has(route) && sample.status < 300;
-      if (!isChange || LOCAL_CHANGES.has(route) || route.includes("/changes/")) continue;
-
-      checked += 1;
-      const send = (id: string): Promise<ApiTestResponse> =>
-        sendSample({ ask, ...node }, route, sample, { "idempotency-key": id });
-      const [cancelledId, completedId] = [`early-${checked}`, `done-${checked}`];
-
-      // DELETE /v1/changes/:id cancels the change with that idempotency key, and returns its state.
-      assertEquals(await stateOf("DELETE", cancelledId), "cancelled");
-      const refused = await send(cancelledId);
-      assertMatch(JSON.stringify(refused.body), /was canceled/, route);
-
-      // Once the change is done, it is too late to cancel.
-      assertEquals((await send(completedId)).status, sample.status, route);
-      const state = String(await stateOf("DELETE", completedId));
-      assertMatch(state, /^(committed|started)$/, route);
-
-      assertEquals(await stateOf("GET", cancelledId), "cancelled", route);
-    }
-    assert(checked > 15);
-  }));
+  const body = sample.body === LEARNER ? { ...LEARNER, raft_address: await node.newcomer(LEARNER.id) } : sample.body;
+  return await node.ask(method, path, body, headers);
+}
 
 /** Asserts that the document describes a response's status, content type and body. */
 function assertMatchesDocument(document: Document, route: string, response: ApiTestResponse): void {
@@ -355,32 +294,108 @@ function assertMatchesDocument(document: Document, route: string, response: ApiT
   assertEquals(schemaViolations(schema, response.body, "$", document), [], route);
 }
 
-Deno.test("every route rejects a request body that violates its schema", () =>
+Deno.test("the OpenAPI document is of version 3.1", () =>
   withNode(async (node) => {
     const document = await documentOf(node);
-    let checked = 0;
 
-    for (const [route, sample] of SAMPLES) {
-      const { requestBody } = operationOf(document, route);
-      const schema = requestBody?.content["application/json"]?.schema;
-      if (!schema) continue;
-      checked += 1;
-      assertEquals(schemaViolations(schema, sample.body, "$", document), [], route);
-      for (const body of wrongBodies(schema)) {
-        const wrong = { ...sample, body };
-        const response = await sendSample(node, route, wrong);
-        assertEquals(
-          [response.status, response.body.code],
-          [400, "bad_request"],
-          `${route} took ${JSON.stringify(body)}`,
-        );
-        assertMatchesDocument(document, route, response);
-      }
-    }
-    assert(checked > 20);
+    assertMatch(document.openapi, /^3\.1\./);
   }));
 
-/** Bodies that a schema forbids. */
+Deno.test("the OpenAPI document describes exactly the routes, each under its own ID", () =>
+  withNode(async (node) => {
+    const document = await documentOf(node);
+
+    const described = Object.values(document.paths).flatMap((methods) => Object.values(methods));
+    const idsOfRoutes = new Set(ROUTES.map((route) => operationOf(document, nameOf(route)).operationId));
+    assertEquals(described.length, ROUTES.length);
+    assertEquals(idsOfRoutes.size, ROUTES.length);
+  }));
+
+Deno.test("the OpenAPI document lists each route's path parameters", () =>
+  withNode(async (node) => {
+    const document = await documentOf(node);
+
+    for (const route of ROUTES) {
+      const { parameters = [] } = operationOf(document, nameOf(route));
+      const described = parameters.filter((parameter) => parameter.in === "path").map(({ name }) => `:${name}`);
+
+      assertEquals<string[]>(described, route.path.match(/:\w+/g) ?? [], nameOf(route));
+    }
+  }));
+
+Deno.test("every route has a sample", () => {
+  const sampled = new Set(SAMPLES.map(([route]) => route));
+
+  assertEquals(ROUTES.map(nameOf).filter((route) => !sampled.has(route)), []);
+});
+
+Deno.test("every route's response matches the OpenAPI document", () =>
+  withNode(async (node) => {
+    const document = await documentOf(node);
+
+    for (const [route, sample] of SAMPLES) {
+      const response = await sendSample(node, route, sample);
+
+      assertEquals(response.status, sample.status, `${route}: ${JSON.stringify(response.body)}`);
+      assertMatchesDocument(document, route, response);
+    }
+  }));
+
+const MUTATING_ROUTES = new Set(ROUTES.filter(isMutatingRoute).map(nameOf));
+
+/** The samples that succeed in writing to the Raft log, except for the cancellation itself. */
+const REPLICATED_CHANGES = SAMPLES.filter(([route, { status }]) =>
+  MUTATING_ROUTES.has(route) && status < 300 && !LOCAL_CHANGES.has(route) && !route.includes("/changes/")
+);
+
+/** Tries to cancel the change with this idempotency key, and returns its state afterwards. */
+async function cancelChange({ ask }: ApiTestNode, key: string): Promise<string> {
+  const { body } = await ask("DELETE", `/v1/changes/${key}`);
+  return String(body.state);
+}
+
+Deno.test("every replicated change can be cancelled in advance", () =>
+  withNode(async (node) => {
+    assertGreater(REPLICATED_CHANGES.length, 15, "the filter must not skip most samples");
+
+    for (const [index, [route, sample]] of REPLICATED_CHANGES.entries()) {
+      const key = `early-${index}`;
+      assertEquals(await cancelChange(node, key), "cancelled");
+
+      const response = await sendSample(node, route, sample, { "idempotency-key": key });
+      // Later samples depend on this one, so it is now made under another key.
+      await sendSample(node, route, sample, { "idempotency-key": `done-${index}` });
+
+      assertMatch(JSON.stringify(response.body), /was canceled/, route);
+      const change = await node.ask("GET", `/v1/changes/${key}`);
+      assertEquals(change.body.state, "cancelled", route);
+    }
+  }));
+
+Deno.test("no replicated change can be cancelled once it has succeeded", () =>
+  withNode(async (node) => {
+    for (const [index, [route, sample]] of REPLICATED_CHANGES.entries()) {
+      const key = `done-${index}`;
+      const response = await sendSample(node, route, sample, { "idempotency-key": key });
+      assertEquals(response.status, sample.status, route);
+
+      const state = await cancelChange(node, key);
+
+      assertMatch(state, /^(committed|started)$/, route);
+    }
+  }));
+
+/** The samples of the routes that take a JSON body, each with the schema of that body. */
+function samplesWithBody(document: Document): { route: string; sample: Sample; schema: JsonSchema }[] {
+  const found = SAMPLES.flatMap(([route, sample]) => {
+    const schema = operationOf(document, route).requestBody?.content["application/json"]?.schema;
+    return schema ? [{ route, sample, schema }] : [];
+  });
+  assertGreater(found.length, 20, "the document must describe the request bodies");
+  return found;
+}
+
+/** Bodies that a schema forbids: an array, each field with a wrong type, no fields, and an unknown field. */
 function wrongBodies(schema: JsonSchema): unknown[] {
   const properties = Object.keys((schema.properties ?? {}) as JsonSchema);
   const wrong: unknown[] = [[], ...properties.map((name) => ({ [name]: [{}] }))];
@@ -389,25 +404,57 @@ function wrongBodies(schema: JsonSchema): unknown[] {
   return wrong.filter((body) => schemaViolations(schema, body).length > 0);
 }
 
+Deno.test("every sample's body matches the OpenAPI document", () =>
+  withNode(async (node) => {
+    const document = await documentOf(node);
+
+    for (const { route, sample, schema } of samplesWithBody(document)) {
+      assertEquals(schemaViolations(schema, sample.body, "$", document), [], route);
+    }
+  }));
+
+Deno.test("every route rejects a request body that violates its schema", () =>
+  withNode(async (node) => {
+    const document = await documentOf(node);
+
+    for (const { route, sample, schema } of samplesWithBody(document)) {
+      for (const body of wrongBodies(schema)) {
+        const response = await sendSample(node, route, { ...sample, body });
+
+        assertEquals(response.status, 400, `${route} took ${JSON.stringify(body)}`);
+        assertEquals(response.body.code, "bad_request", route);
+        assertMatchesDocument(document, route, response);
+      }
+    }
+  }));
+
+/** For each parameter that is not a string, its route's sample with "x" as that parameter's value. */
+function samplesWithMalformedParameter(document: Document): { route: string; name: string; sample: Sample }[] {
+  const found = SAMPLES.flatMap(([route, sample]) => {
+    const [, routePath = ""] = route.split(" ");
+    const [withoutQuery] = (sample.path ?? routePath).split("?");
+    const { parameters = [] } = operationOf(document, route);
+
+    return parameters.filter(({ schema }) => schema.type !== "string").map(({ name, in: place }) => {
+      // GET /v1/log/wait requires `index`.
+      const path = place === "query" ? `${withoutQuery}?${name}=x&index=1` : routePath.replace(`:${name}`, "x");
+      return { route, name, sample: { ...sample, path } };
+    });
+  });
+  assertGreater(found.length, 12, "the document must describe the parameters");
+  return found;
+}
+
 Deno.test("every route rejects a malformed number or boolean in its path or query", () =>
   withNode(async (node) => {
     const document = await documentOf(node);
-    let checked = 0;
 
-    for (const [route, sample] of SAMPLES) {
-      for (const parameter of operationOf(document, route).parameters ?? []) {
-        if (parameter.schema.type === "string") continue;
-        checked += 1;
-        const { name } = parameter;
-        const [, routePath = ""] = route.split(" ");
-        const plain = (sample.path ?? routePath).split("?")[0] ?? "";
-        const path = parameter.in === "query" ? `${plain}?${name}=x&index=1` : routePath.replace(`:${name}`, "x");
-        const response = await sendSample(node, route, { ...sample, path });
-        assertEquals(response.status, 400, `${route} took ${name}=x`);
-        assertMatch(String(response.body.detail), new RegExp(`^${name}: `));
-      }
+    for (const { route, name, sample } of samplesWithMalformedParameter(document)) {
+      const response = await sendSample(node, route, sample);
+
+      assertEquals(response.status, 400, `${route} took ${name}=x`);
+      assertMatch(String(response.body.detail), new RegExp(`^${name}: `));
     }
-    assert(checked > 12);
   }));
 
 Deno.test("jsonSchemaOf() converts a Valibot schema to JSON Schema", () => {
@@ -416,6 +463,7 @@ Deno.test("jsonSchemaOf() converts a Valibot schema to JSON Schema", () => {
     name: v.optional(v.pipe(v.string(), v.maxLength(5)), "x"),
     set: v.record(v.string(), v.nullable(v.union([v.string(), v.boolean()]))),
   });
+
   assertEquals(jsonSchemaOf(schema), {
     type: "object",
     properties: {
@@ -433,5 +481,6 @@ Deno.test("jsonSchemaOf() converts a Valibot schema to JSON Schema", () => {
 
 Deno.test("every route that pgraft ctl and the web UI may call has exactly one handler", () => {
   const served = ROUTES.map(nameOf).filter((name) => name in API);
+
   assertEquals(served.toSorted(), Object.keys(API).toSorted());
 });

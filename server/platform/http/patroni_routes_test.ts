@@ -1,3 +1,6 @@
+// pgraft imitates only the read-only routes of Patroni's REST API. `withNode()` starts a single node without
+// PostgreSQL, and `ask()` sends it a request.
+
 import { assertEquals } from "@std/assert";
 import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -16,12 +19,13 @@ const PATRONI_MUTATING_ROUTES = [
   ["DELETE", "/restart"],
 ] as const;
 
-Deno.test("a mutating route of Patroni returns 404, and names pgraft's equivalent", (t) =>
+Deno.test("a mutating route of Patroni returns a 404 that names pgraft's equivalent", (t) =>
   withNode(async ({ ask }) => {
     const messages: Record<string, string> = {};
 
     for (const [method, path] of PATRONI_MUTATING_ROUTES) {
       const { status, body } = await ask(method, path);
+
       assertEquals(status, 404, path);
       messages[`${method} ${path}`] = String(body.detail);
     }
