@@ -1,8 +1,10 @@
-// Tests which events are derived from two successive observations of a node. Each case patches `BEFORE`.
+// Tests which events are derived from two successive observations of a node. Each case changes `BASE`, in which the
+// node is a Raft follower of node 1 in term 3.
 //
-// The protocol's terms (epoch, seal, grant, barrier, sync rule) are defined in the glossary of docs/internals/rules.md.
+// Each change of primary begins a new epoch, which has three phases: the standbys stop streaming ("sealing"), one of
+// them is chosen ("granted"), and it accepts clients ("open").
 
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import {
   type ClusterState,
@@ -12,11 +14,12 @@ import {
   type HistoryRecord,
   NEW_MEMBER,
 } from "../../../pg/cluster/mod.ts";
-import { eventsBetween, type ObservedState } from "./diff.ts";
+import { eventsBetween, type ObservedPostgres, type ObservedState } from "./diff.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const BEFORE: ObservedState = {
+const NO_LEADER = 0;
+const BASE: ObservedState = {
   stage: "running",
   waitingFor: null,
   raft: { role: "follower", term: 3, leaderId: 1, removedAt: 0, configurationIndex: 1 },
@@ -26,8 +29,8 @@ const BEFORE: ObservedState = {
   postgres: new Map(),
 };
 
-const MEMBER: DatabaseNode = { ...NEW_MEMBER, id: 2, host: "10.0.0.2", port: 5432, verifier: "", version: "15.1" };
-const GRANT: Grant = {
+const NODE_2: DatabaseNode = { ...NEW_MEMBER, id: 2, host: "10.0.0.2", port: 5432, verifier: "", version: "15.1" };
+const GRANT_TO_NODE_2: Grant = {
   epoch: 4,
   winner: { id: 2, incarnation: 9 },
   timeline: 5,
@@ -36,7 +39,8 @@ const GRANT: Grant = {
   promoted: true,
   proof: "standbys",
 };
-const RECORD: HistoryRecord = {
+/** A failover from node 1 to node 2, which does not accept clients yet. */
+const FAILOVER: HistoryRecord = {
   epoch: 4,
   kind: "failover",
   reason: "node_down",
@@ -60,33 +64,42 @@ const RECORD: HistoryRecord = {
   givenUp: [],
 };
 
-function raft(change: Partial<ObservedState["raft"] & object>): Partial<ObservedState> {
-  return BEFORE.raft ? { raft: { ...BEFORE.raft, ...change } } : {};
+function raft(change: Partial<NonNullable<ObservedState["raft"]>>): Partial<ObservedState> {
+  return BASE.raft ? { raft: { ...BASE.raft, ...change } } : {};
 }
 
 function cluster(change: Partial<ClusterState>): Partial<ObservedState> {
   return { cluster: { ...EMPTY_STATE, ...change } };
 }
 
-function members(...all: DatabaseNode[]): Partial<ClusterState> {
-  return { members: new Map(all.map((node) => [node.id, node])) };
+function onlyMember(node: DatabaseNode): Partial<ClusterState> {
+  return { members: new Map([[node.id, node]]) };
+}
+
+function postgresOfNode2(postgres: ObservedPostgres): Partial<ObservedState> {
+  return { postgres: new Map([[2, postgres]]) };
+}
+
+function eventsOf(from: Partial<ObservedState>, to: Partial<ObservedState>): ReturnType<typeof eventsBetween> {
+  return eventsBetween({ ...BASE, ...from }, { ...BASE, ...to }, (id) => `node ${id}`);
 }
 
 interface Case {
   readonly name: string;
-  /** @default {{}} */
+  /** How the first observation differs from `BASE`, if at all. */
   readonly from?: Partial<ObservedState>;
   readonly to: Partial<ObservedState>;
+  /** The kinds of the expected events, in order. Their texts are in a snapshot. */
   readonly kinds: readonly string[];
 }
 
 const CASES: readonly Case[] = [
   { name: "nothing if nothing has changed", to: {}, kinds: [] },
-  { name: "a leader that is lost", to: raft({ leaderId: 0 }), kinds: ["leader"] },
+  { name: "the loss of the leader", to: raft({ leaderId: NO_LEADER }), kinds: ["leader"] },
   {
-    name: "a term that goes on without a leader",
-    from: raft({ leaderId: 0 }),
-    to: raft({ leaderId: 0, term: 4 }),
+    name: "nothing for another term without a leader",
+    from: raft({ leaderId: NO_LEADER }),
+    to: raft({ leaderId: NO_LEADER, term: 4 }),
     kinds: [],
   },
   { name: "the same leader in a later term", to: raft({ term: 5 }), kinds: ["leader"] },
@@ -96,7 +109,7 @@ const CASES: readonly Case[] = [
     kinds: ["leader", "raft_role"],
   },
   {
-    name: "members that come, go and move",
+    name: "all changes of the Raft members as one event",
     to: {
       ...raft({ configurationIndex: 9 }),
       members: [
@@ -113,85 +126,89 @@ const CASES: readonly Case[] = [
     kinds: ["disk"],
   },
   {
-    name: "a removal",
+    name: "the removal of this node",
     to: { stage: "removed", waitingFor: "It was removed" },
     kinds: ["stage"],
   },
   {
-    name: "a sealing",
+    name: "the loss of the primary when sealing begins",
     from: cluster({ phase: { kind: "open", epoch: 3, switchover: null } }),
     to: cluster({ phase: { kind: "sealing", epoch: 4, attempt: { kind: "automatic" }, catchUp: null } }),
     kinds: ["phase", "primary"],
   },
   {
-    name: "a new primary that is open",
-    from: cluster({ phase: { kind: "granted", epoch: 4 }, history: [RECORD] }),
+    name: "a failover once the new primary accepts clients",
+    from: cluster({ phase: { kind: "granted", epoch: 4 }, history: [FAILOVER] }),
     to: cluster({
       phase: { kind: "open", epoch: 4, switchover: null },
-      grants: [GRANT],
-      ...members(MEMBER),
-      history: [{ ...RECORD, openedAtMs: 1100 }],
+      grants: [GRANT_TO_NODE_2],
+      ...onlyMember(NODE_2),
+      history: [{ ...FAILOVER, openedAtMs: 1100 }],
     }),
     kinds: ["phase", "primary", "failover", "database_node"],
   },
   {
-    name: "a pause and a new synchronous mode",
+    name: "each changed failover setting separately",
     to: cluster({ paused: true, mode: "strict" }),
     kinds: ["paused", "mode"],
   },
   {
-    name: "changes to a member",
-    from: cluster(members(MEMBER)),
-    to: cluster(members({
-      ...MEMBER,
-      away: true,
-      maintenance: true,
-      tags: { ...MEMBER.tags, nosync: true },
-      task: {
-        number: 1,
-        kind: "restart",
-        inPlace: false,
-        atMs: 0,
-        outcome: { done: false, why: "It is the primary" },
-      },
-    })),
+    name: "each change of a node separately",
+    from: cluster(onlyMember(NODE_2)),
+    to: cluster(
+      onlyMember({
+        ...NODE_2,
+        away: true,
+        maintenance: true,
+        tags: { ...NODE_2.tags, nosync: true },
+        task: {
+          number: 1,
+          kind: "restart",
+          inPlace: false,
+          atMs: 0,
+          outcome: { done: false, why: "It is the primary" },
+        },
+      }),
+    ),
     kinds: ["database_node", "tags", "maintenance", "task"],
   },
   {
-    name: "parameters, by name only",
-    to: cluster({
-      configs: [{
-        version: 1,
-        parameters: { primary_conninfo: "password=secret", jit: "off" },
-        cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
-        hba: [],
-        author: "a",
-        comment: "",
-        atMs: 0,
-      }],
-    }),
-    kinds: ["config"],
-  },
-  {
-    name: "a standby in trouble",
-    from: { postgres: new Map([[2, { role: "standby", state: "streaming", trouble: null }]]) },
-    to: { postgres: new Map([[2, { role: "standby", state: "running", trouble: "It is 7 bytes behind" }]]) },
+    name: "a standby that gets into trouble",
+    from: postgresOfNode2({ role: "standby", state: "streaming", trouble: null }),
+    to: postgresOfNode2({ role: "standby", state: "running", trouble: "It is 7 bytes behind" }),
     kinds: ["postgres"],
   },
   {
     name: "nothing if only the numbers in an error change",
-    from: { postgres: new Map([[2, { role: "none", state: "failed", trouble: "7" }]]) },
-    to: { postgres: new Map([[2, { role: "none", state: "failed", trouble: "1234" }]]) },
+    from: postgresOfNode2({ role: "none", state: "failed", trouble: "7" }),
+    to: postgresOfNode2({ role: "none", state: "failed", trouble: "1234" }),
     kinds: [],
   },
 ];
 
 for (const { name, from = {}, to, kinds } of CASES) {
   Deno.test(`eventsBetween() reports ${name}`, async (t) => {
-    const events = eventsBetween({ ...BEFORE, ...from }, { ...BEFORE, ...to }, (id) => `node ${id}`);
-    assertEquals(events.map(({ kind }) => kind), kinds);
-    assertEquals(JSON.stringify(events).includes("secret"), false);
+    const events = eventsOf(from, to);
 
+    assertEquals(events.map(({ kind }) => kind), kinds);
     if (events.length > 0) await assertWording(t, events.map(({ text }) => text).join("\n"));
   });
 }
+
+Deno.test("eventsBetween() reports changed parameters without their values", async (t) => {
+  const config = {
+    version: 1,
+    parameters: { primary_conninfo: "password=secret", jit: "off" },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 64 * 1024 ** 2 },
+    hba: [],
+    author: "a",
+    comment: "",
+    atMs: 0,
+  } as const;
+
+  const events = eventsOf({}, cluster({ configs: [config] }));
+
+  assertEquals(events.map(({ kind }) => kind), ["config"]);
+  assert(!JSON.stringify(events).includes("secret"));
+  await assertWording(t, events[0]?.text);
+});

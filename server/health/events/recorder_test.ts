@@ -1,10 +1,14 @@
-// Tests which changes of a fake node are recorded in the event journal.
+// Tests which changes of a node are recorded in its event journal. `observe()` looks at the node's own state, and
+// `observeAll()` also at what the nodes report about PostgreSQL.
+//
+// A node that starts replays old changes from its Raft log. It has caught up once a read through Raft has returned.
 
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { Scope } from "../../../base/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../../pg/policy/mod.ts";
 import type { Leadership } from "../../../raft/mod.ts";
+import { member, membersById } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { EventJournal } from "../../platform/observe/event_journal.ts";
@@ -13,27 +17,27 @@ import { EventRecorder } from "./recorder.ts";
 
 const FOLLOWER: Leadership = { role: "follower", term: 2, leaderId: 1, removedAt: 0, configurationIndex: 1 };
 
-/** What the recorder sees of a node. */
-interface FakeNodeState {
+/** What the recorder sees of a node. Tests change it between observations. */
+interface FakeNode {
   leadership: Leadership | null;
-  members: () => object[];
+  raftMembers: object[];
+  /** How often the recorder has asked for `raftMembers`. */
+  memberReads: number;
   cluster: ClusterState;
+  /** What every node reports about its PostgreSQL. */
   report: ObservedPostgres | null;
-  /** Answers the read that proves the end of the replay. */
+  /** Answers the recorder's read through Raft. */
   catchUp: () => void;
 }
 
-function createRecorder(): { world: FakeNodeState; journal: EventJournal; recorder: EventRecorder } {
-  const world: FakeNodeState = {
-    leadership: null,
-    members: () => [{ id: 1, role: "voter", address: "a:1" }],
-    cluster: EMPTY_STATE,
-    report: null,
-    catchUp: () => {},
-  };
+function raftMembers(ids: number[], role: "voter" | "learner"): object[] {
+  return ids.map((id) => ({ id, role, address: `a:${id}` }));
+}
+
+/** The parts of a `LocalNode` that the recorder uses, backed by `node`. */
+function asLocalNode(node: FakeNode, journal: EventJournal): LocalNode {
   const settings = { heartbeatIntervalMs: null, electionTimeoutMs: null };
-  const journal = new EventJournal();
-  const node = {
+  return {
     journal,
     nameOf: (id: number) => `node ${id}`,
     stage: "running",
@@ -41,90 +45,122 @@ function createRecorder(): { world: FakeNodeState; journal: EventJournal; record
     isDiskFull: false,
     isRaftRunning: true,
     background: new Scope(),
-    state: (part: unknown) => part === CLUSTER ? world.cluster : settings,
+    state: (part: unknown) => part === CLUSTER ? node.cluster : settings,
     raft: {
-      leadership: () => world.leadership,
-      status: () => ({ members: world.members() }),
+      leadership: () => node.leadership,
+      status: () => {
+        node.memberReads += 1;
+        return { members: node.raftMembers };
+      },
       read: (query: () => void) => {
-        world.catchUp = query;
+        node.catchUp = query;
         return Promise.resolve();
       },
     },
-  };
-  const reports = { report: () => world.report as AgentReport | null, isLost: () => false };
-  return { world, journal, recorder: new EventRecorder(node as unknown as LocalNode, reports) };
+  } as unknown as LocalNode;
 }
 
-function kindsOf(journal: EventJournal): string[] {
-  return Array.from({ length: journal.last() }, (_, at) => journal.at(at + 1)?.kind ?? "");
+/** Sets up a node that has just started. `takeKinds()` returns the kinds of the events since its last call. */
+function createRecorder(): { node: FakeNode; recorder: EventRecorder; takeKinds: () => string[] } {
+  const node: FakeNode = {
+    leadership: null,
+    raftMembers: raftMembers([1], "voter"),
+    memberReads: 0,
+    cluster: EMPTY_STATE,
+    report: null,
+    catchUp: () => {},
+  };
+  const journal = new EventJournal();
+  const reports = { report: () => node.report as AgentReport | null, isLost: () => false };
+  let taken = 0;
+  const takeKinds = (): string[] => {
+    const kinds = [];
+    while (taken < journal.last()) {
+      taken += 1;
+      kinds.push(journal.at(taken)?.kind ?? "");
+    }
+    return kinds;
+  };
+  return { node, recorder: new EventRecorder(asLocalNode(node, journal), reports), takeKinds };
 }
 
-Deno.test("changes that a node replays from its log are not recorded, and later ones are", () => {
-  const { world, journal, recorder } = createRecorder();
-  recorder.observe();
-  const old = { ...EMPTY_STATE, paused: true };
-  world.leadership = FOLLOWER;
-  world.cluster = old;
+Deno.test("a change of the cluster is not recorded while the node replays its log", () => {
+  const { node, recorder, takeKinds } = createRecorder();
   recorder.observe();
 
-  assertEquals(kindsOf(journal), ["stage", "leader", "raft_role"]);
-
-  world.catchUp();
-  const resumed = { ...EMPTY_STATE, paused: false };
-  world.cluster = resumed;
-  recorder.observe();
+  node.leadership = FOLLOWER;
+  node.cluster = { ...EMPTY_STATE, paused: true };
   recorder.observe();
 
-  assertEquals(kindsOf(journal).slice(3), ["paused"]);
+  // These are the node's own changes. There is no "paused".
+  assertEquals(takeKinds(), ["stage", "leader", "raft_role"]);
 });
 
-Deno.test("a membership change is recorded only after the node has caught up", () => {
-  const { world, journal, recorder } = createRecorder();
-  world.leadership = FOLLOWER;
+Deno.test("a change of the cluster is recorded once after the node has caught up", () => {
+  const { node, recorder, takeKinds } = createRecorder();
   recorder.observe();
-  world.leadership = { ...FOLLOWER, configurationIndex: 3 };
-  world.members = () => [1, 2].map((id) => ({ id, role: "voter", address: `a:${id}` }));
+  node.leadership = FOLLOWER;
+  node.cluster = { ...EMPTY_STATE, paused: true };
   recorder.observe();
-  world.catchUp();
+  takeKinds();
+  node.catchUp();
 
-  assertEquals(kindsOf(journal).includes("members"), false);
-
-  world.leadership = { ...FOLLOWER, configurationIndex: 5 };
-  world.members = () => [1, 2, 3].map((id) => ({ id, role: "learner", address: `a:${id}` }));
+  node.cluster = { ...EMPTY_STATE, paused: false };
+  recorder.observe();
   recorder.observe();
 
-  assertEquals(kindsOf(journal).at(-1), "members");
+  assertEquals(takeKinds(), ["paused"]);
 });
 
-Deno.test("the members are read only when the Raft configuration changes", () => {
-  let statusCalls = 0;
-  const { world, recorder } = createRecorder();
-  world.members = () => {
-    statusCalls += 1;
-    return [];
-  };
+Deno.test("a membership change is not recorded while the node replays its log", () => {
+  const { node, recorder, takeKinds } = createRecorder();
+  node.leadership = FOLLOWER;
+  recorder.observe();
+
+  node.leadership = { ...FOLLOWER, configurationIndex: 3 };
+  node.raftMembers = raftMembers([1, 2], "voter");
+  recorder.observe();
+  node.catchUp();
+
+  assert(!takeKinds().includes("members"));
+});
+
+Deno.test("a membership change is recorded after the node has caught up", () => {
+  const { node, recorder, takeKinds } = createRecorder();
+  node.leadership = FOLLOWER;
+  recorder.observe();
+  node.catchUp();
+
+  node.leadership = { ...FOLLOWER, configurationIndex: 5 };
+  node.raftMembers = raftMembers([1, 2, 3], "learner");
+  recorder.observe();
+
+  assertEquals(takeKinds().at(-1), "members");
+});
+
+Deno.test("the members are not read again while the Raft configuration stays the same", () => {
+  const { node, recorder } = createRecorder();
 
   for (let term = 2; term < 10; term++) {
-    world.leadership = { ...FOLLOWER, term };
+    node.leadership = { ...FOLLOWER, term };
     recorder.observe();
   }
 
-  assertEquals(statusCalls, 1);
+  assertEquals(node.memberReads, 1);
 });
 
 Deno.test("a PostgreSQL state is recorded once for each change", () => {
-  const { world, journal, recorder } = createRecorder();
-  const members = new Map([[2, {} as never]]);
-  const state = { ...EMPTY_STATE, members };
-  world.cluster = state;
+  const { node, recorder, takeKinds } = createRecorder();
+  node.cluster = { ...EMPTY_STATE, members: membersById(member(2)) };
   recorder.observe();
-  const before = journal.last();
+  takeKinds();
+
   recorder.observeAll();
-  world.report = { role: "standby", state: "streaming", trouble: null };
+  node.report = { role: "standby", state: "streaming", trouble: null };
   recorder.observeAll();
   recorder.observeAll();
-  world.report = { ...world.report, state: "stopped" };
+  node.report = { ...node.report, state: "stopped" };
   recorder.observeAll();
 
-  assertEquals(journal.last() - before, 2);
+  assertEquals(takeKinds(), ["postgres", "postgres"]);
 });

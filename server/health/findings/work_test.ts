@@ -1,6 +1,7 @@
-// Tests which findings count as expected work, such as a join or a switchover, and so raise no alert.
+// Tests which findings are expected side effects of planned work, and so raise no alert. Planned work is a bootstrap, a
+// switchover, or a join: a new standby is cloned and catches up. The cluster's primary is n1.
 
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { beginRecord, type ClusterState, EMPTY_STATE, type HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { member, membersById, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -14,8 +15,17 @@ import { findingsToAnnounce } from "../webhook/notifications.ts";
 import { Findings } from "./findings.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 
-/** A cluster whose last change of primary began at time 0. */
-function stateAfter(kind: HistoryRecord["kind"], openedAtMs: number | null): ClusterState {
+const SECOND_MS = 1000;
+const MINUTE_MS = 60_000;
+const CLONING = {
+  role: "none",
+  state: "cloning",
+  status_message: "Under way: clone",
+  status_code: "in_progress",
+} as const;
+
+/** A cluster whose last change of primary began at time 0. `openedAtMs` is when it ended, or null if it has not. */
+function stateAfter(kind: HistoryRecord["kind"], { openedAtMs }: { openedAtMs: number | null }): ClusterState {
   const start = {
     epoch: 1,
     kind,
@@ -28,75 +38,117 @@ function stateAfter(kind: HistoryRecord["kind"], openedAtMs: number | null): Clu
   return beginRecord(openState(), start, { openedAtMs });
 }
 
-Deno.test("only a requested change of primary that is on time counts as expected", () => {
-  const cases = [
-    ["a bootstrap", EMPTY_STATE, 5000, true],
-    ["a late bootstrap", EMPTY_STATE, 600_000, false],
-    ["a switchover", stateAfter("switchover", null), 5000, true],
-    ["a late switchover", stateAfter("switchover", null), 60_000, false],
-    ["a switchover that is over", stateAfter("switchover", 1000), 20_000, false],
-    ["a switchover, by a clock that is far behind", stateAfter("switchover", null), -600_000, false],
-    ["a failover", stateAfter("failover", null), 1000, false],
-  ] as const;
+/** Whether planned work excuses findings on all nodes at this time, on a node that was started at time 0. */
+function excusesAllNodes(state: ClusterState, nowMs: number): boolean {
+  const uptimeMs = nowMs;
+  return workOf(state, nowMs, uptimeMs).isForAll;
+}
 
-  for (const [name, state, nowMs, expected] of cases) {
-    assertEquals(workOf(state, nowMs, nowMs).isForAll, expected, name);
-  }
+Deno.test("a bootstrap is planned work until it is overdue", () => {
+  assert(excusesAllNodes(EMPTY_STATE, 5 * SECOND_MS));
+  assert(!excusesAllNodes(EMPTY_STATE, 10 * MINUTE_MS));
 });
 
-/** The findings during the first clone of n2. */
-function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJson[] {
+Deno.test("a switchover is planned work until it is overdue", () => {
+  const switching = stateAfter("switchover", { openedAtMs: null });
+
+  assert(excusesAllNodes(switching, 5 * SECOND_MS));
+  assert(!excusesAllNodes(switching, MINUTE_MS));
+});
+
+Deno.test("a switchover that has ended is no longer planned work", () => {
+  const switched = stateAfter("switchover", { openedAtMs: SECOND_MS });
+
+  assert(!excusesAllNodes(switched, 20 * SECOND_MS));
+});
+
+Deno.test("a switchover is not planned work for a node whose clock is far behind", () => {
+  const switching = stateAfter("switchover", { openedAtMs: null });
+
+  assert(!excusesAllNodes(switching, -10 * MINUTE_MS));
+});
+
+Deno.test("a failover is not planned work", () => {
+  const failingOver = stateAfter("failover", { openedAtMs: null });
+
+  assert(!excusesAllNodes(failingOver, SECOND_MS));
+});
+
+/** The findings during the first clone of n2, the only standby. */
+function findingsDuringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJson[] {
   const facts = factsWith({
     ids: [1, 2],
-    member: { role: "none", state: "cloning", status_message: "Under way: clone", status_code: "in_progress" },
+    member: CLONING,
     cluster: { service: { ...service, spare_nodes: 0, text: "" } },
   });
   return new Findings().of({ ...facts, work: { isForAll: false, joining: [2] } });
 }
 
-Deno.test("a join is expected, and the webhook announces it as a notice", () => {
-  const findings = duringJoin({ code: "writable", writable: true });
-  assertEquals(findings.map(({ code, is_expected }) => [code, is_expected]), [["server", true]]);
+Deno.test("a join is expected, so it is announced as a notice", () => {
+  const findings = findingsDuringJoin({ code: "writable", writable: true });
+
+  assertEquals(findings.map(({ code }) => code), ["server"]);
+  assertEquals(findings[0]?.is_expected, true);
   assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["notice"]);
 });
 
-Deno.test("running without a standby is expected while the first one joins, and a problem otherwise", () => {
-  const facts = factsWith({
-    ids: [1, 2],
-    member: { role: "none", state: "cloning", status_message: "Under way: clone", status_code: "in_progress" },
-  });
-  const sync = { ...present(facts.sync, "a sync rule"), degraded: true };
-  const severityWith = (joining: number[]): unknown => {
-    const samples = FINDINGS_GAUGE.read(new Findings().of({ ...facts, sync, work: { isForAll: false, joining } }));
-    return Array.isArray(samples) && samples.find(({ labels }) => labels.code === "degraded")?.labels.severity;
-  };
+Deno.test("a join that blocks commits is announced as a problem", () => {
+  const findings = findingsDuringJoin({ code: "commits_blocked", writable: false });
 
-  assertEquals([severityWith([2]), severityWith([])], ["expected", "problem"]);
-});
-
-Deno.test("a join that commits wait for is a problem", () => {
-  const findings = duringJoin({ code: "commits_blocked", writable: false });
-  assertEquals(findings.map(({ code, is_expected }) => [code, is_expected]), [["server", undefined]]);
+  assertEquals(findings.map(({ code }) => code), ["server"]);
+  assertEquals(findings[0]?.is_expected, undefined);
+  // The outage is announced besides its cause.
   assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["problem", "problem"]);
 });
 
-Deno.test("a join lasts until the standby has started, replayed its WAL and caught up", () => {
+/** The severity that the metrics give to the lack of a synchronous standby, while the only standby n2 is cloned. */
+function severityWithoutStandby({ joining }: { joining: number[] }): string | undefined {
+  const facts = factsWith({ ids: [1, 2], member: CLONING });
+  const sync = { ...present(facts.sync, "a sync rule"), degraded: true };
+  const series = FINDINGS_GAUGE.read(new Findings().of({ ...facts, sync, work: { isForAll: false, joining } }));
+  assert(Array.isArray(series));
+  return series.find(({ labels }) => labels.code === "degraded")?.labels.severity;
+}
+
+Deno.test("the lack of a synchronous standby is expected while the first one joins", () => {
+  assertEquals(severityWithoutStandby({ joining: [2] }), "expected");
+});
+
+Deno.test("the lack of a synchronous standby is a problem while an old one is cloned again", () => {
+  assertEquals(severityWithoutStandby({ joining: [] }), "problem");
+});
+
+Deno.test("a standby is joining until it has caught up, unless it will never be synchronous", () => {
+  // `counted` is set once a new standby has caught up.
   const members = membersById(
     member(1),
     member(2, { counted: false }),
     member(3, { counted: false, tags: { nosync: true } }),
   );
 
-  assertEquals(workOf(openState({ members }), 0, 0).joining, [2]);
+  const { joining } = workOf(openState({ members }), 0, 0);
 
-  for (const trouble of [{ kind: "starting" }, { kind: "replay_backlog", bytes: 1 << 30 }] as const) {
-    assertEquals(troubleCodeOf(report(2, { trouble })), "in_progress", trouble.kind);
-  }
+  assertEquals(joining, [2]);
 });
 
-Deno.test("a pending first measurement is work, and a failed one is not", () => {
-  for (const [failure, expected] of [[null, true], ["It timed out", undefined]] as const) {
-    const findings = new Findings().of(factsWith({ each: { 2: { server: null, failure } } }));
-    assertEquals(findings.map(({ code, is_expected }) => [code, is_expected]), [["state_unknown", expected]]);
-  }
+Deno.test("a standby that starts or replays a backlog reports progress, not an error", () => {
+  const starting = report(2, { trouble: { kind: "starting" } });
+  const replaying = report(2, { trouble: { kind: "replay_backlog", bytes: 1024 ** 3 } });
+
+  assertEquals(troubleCodeOf(starting), "in_progress");
+  assertEquals(troubleCodeOf(replaying), "in_progress");
+});
+
+Deno.test("a node's unknown state is expected while its first measurement is pending", () => {
+  const findings = new Findings().of(factsWith({ each: { 2: { server: null, failure: null } } }));
+
+  assertEquals(findings.map(({ code }) => code), ["state_unknown"]);
+  assertEquals(findings[0]?.is_expected, true);
+});
+
+Deno.test("a node's unknown state is not expected after a failed measurement", () => {
+  const findings = new Findings().of(factsWith({ each: { 2: { server: null, failure: "It timed out" } } }));
+
+  assertEquals(findings.map(({ code }) => code), ["state_unknown"]);
+  assertEquals(findings[0]?.is_expected, undefined);
 });

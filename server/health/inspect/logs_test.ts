@@ -1,8 +1,22 @@
+// Logs are read in pages. A request continues `after` the cursor of the previous page, or without one asks for the end
+// of the log. A page has `may_lack_lines` if lines before it may have been missed.
+
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { pageOfAgentLog, readServerLogPage } from "./logs.ts";
+import type { LogPageJson } from "../schemas.ts";
+import { type LogPageRequest, pageOfAgentLog, readServerLogPage } from "./logs.ts";
 
-Deno.test("pageOfAgentLog() continues at a cursor, and reports lost lines", () => {
+const NO_CURSOR = "";
+/** More lines than any log here has. */
+const ALL = 9;
+/** A page holds at most 1 MiB. */
+const LONGER_THAN_A_PAGE = "x".repeat(1_500_000);
+
+/**
+ * Reads pgraft's own log, which still has the events 5 to 7, and reduces each line to its event's number. A cursor
+ * names the run of the process, which is now "b", and an event.
+ */
+function agentPage(request: LogPageRequest): LogPageJson {
   const events = [5, 6, 7].map((sequence) => ({
     sequence,
     atMs: 0,
@@ -10,63 +24,153 @@ Deno.test("pageOfAgentLog() continues at a cursor, and reports lost lines", () =
     source: "node",
     message: String(sequence),
   }));
+  const page = pageOfAgentLog(events, "b", request);
+  return { ...page, lines: page.lines.map((line) => line.slice(-1)) };
+}
 
-  // Each row has the limit and cursor of the request, then the expected lines, cursor and `may_lack_lines`. A cursor is
-  // the boot ID and a sequence number.
-  for (
-    const [lines, after, ...expected] of [
-      [2, "", "67", "b-7", false],
-      [0, "", "", "b-7", false],
-      [9, "", "567", "b-7", true],
-      [2, "b-4", "56", "b-6", false],
-      [9, "b-7", "", "b-7", false],
-      [9, "b-3", "567", "b-7", true],
-      [9, "a-99", "567", "b-7", true],
-    ] as const
-  ) {
-    const page = pageOfAgentLog(events, "b", { lines, after });
-
-    assertEquals<unknown>([page.lines.map((line) => line.at(-1)).join(""), page.cursor, page.may_lack_lines], expected);
-  }
+Deno.test("pageOfAgentLog() returns the newest lines without a cursor", () => {
+  assertEquals(agentPage({ lines: 2, after: NO_CURSOR }), { lines: ["6", "7"], cursor: "b-7", may_lack_lines: false });
 });
 
-Deno.test("readServerLogPage() gives each whole line once, also across a rotation", async () => {
+Deno.test("pageOfAgentLog() returns the cursor of the log's end if no lines are asked for", () => {
+  assertEquals(agentPage({ lines: 0, after: NO_CURSOR }), { lines: [], cursor: "b-7", may_lack_lines: false });
+});
+
+Deno.test("pageOfAgentLog() continues after a cursor", () => {
+  assertEquals(agentPage({ lines: 2, after: "b-4" }), { lines: ["5", "6"], cursor: "b-6", may_lack_lines: false });
+});
+
+Deno.test("pageOfAgentLog() returns nothing after the newest line", () => {
+  assertEquals(agentPage({ lines: ALL, after: "b-7" }), { lines: [], cursor: "b-7", may_lack_lines: false });
+});
+
+Deno.test("pageOfAgentLog() reports that requested lines were dropped", () => {
+  const expected = { lines: ["5", "6", "7"], cursor: "b-7", may_lack_lines: true };
+
+  assertEquals(agentPage({ lines: ALL, after: NO_CURSOR }), expected);
+  assertEquals(agentPage({ lines: ALL, after: "b-3" }), expected);
+});
+
+Deno.test("pageOfAgentLog() starts over after a cursor from an earlier run", () => {
+  const page = agentPage({ lines: ALL, after: "a-99" });
+
+  assertEquals(page, { lines: ["5", "6", "7"], cursor: "b-7", may_lack_lines: true });
+});
+
+interface ServerLog extends AsyncDisposable {
+  append(text: string): Promise<void>;
+  /** Replaces the file's content, and keeps no copy. */
+  overwrite(text: string): Promise<void>;
+  /** Copies the file to server.log.1, and truncates it. */
+  rotate(): Promise<void>;
+  /** Reads the page after the one that was read last. */
+  nextPage(lines?: number): Promise<LogPageJson>;
+  /** Reads a page without a cursor. */
+  lastPage(lines?: number): Promise<LogPageJson>;
+}
+
+/** Creates PostgreSQL's log, whose reader has a cursor from before the first line. */
+async function createServerLog(): Promise<ServerLog> {
   const directory = await Deno.makeTempDir();
   const path = join(directory, "server.log");
-  const append = (text: string): Promise<void> => Deno.writeTextFile(path, text, { append: true });
-  let after = "";
-  const next = async (lines = 9): Promise<string> => {
-    const page = await readServerLogPage(path, { lines, after });
-    after = page.cursor;
-    return (page.may_lack_lines ? "gap " : "") + page.lines.join();
+  let cursor = NO_CURSOR;
+  const read = async (request: LogPageRequest): Promise<LogPageJson> => {
+    const page = await readServerLogPage(path, request);
+    cursor = page.cursor;
+    return page;
   };
-  try {
-    assertEquals(await next(), "");
+  await read({ lines: ALL, after: NO_CURSOR });
+  return {
+    append: (text) => Deno.writeTextFile(path, text, { append: true }),
+    overwrite: (text) => Deno.writeTextFile(path, text),
+    async rotate(): Promise<void> {
+      await Deno.copyFile(path, `${path}.1`);
+      await Deno.truncate(path);
+    },
+    nextPage: (lines = ALL) => read({ lines, after: cursor }),
+    lastPage: (lines = ALL) => read({ lines, after: NO_CURSOR }),
+    [Symbol.asyncDispose]: () => Deno.remove(directory, { recursive: true }),
+  };
+}
 
-    await append("a\nä\nhal");
-    assertEquals([await next(1), await next(), await next()], ["a", "ä", ""]);
+/** Asserts that a page has these lines, and reports no gap. */
+function assertLines(page: LogPageJson, expected: string[]): void {
+  assertEquals(page.lines, expected);
+  assertEquals(page.may_lack_lines, false);
+}
 
-    // The partial line is completed, and the log is rotated by copy and truncate.
-    await append("f\n");
-    await Deno.copyFile(path, `${path}.1`);
-    await Deno.writeTextFile(path, "longer than before\n");
+Deno.test("readServerLogPage() treats a missing file as empty", async () => {
+  await using log = await createServerLog();
 
-    assertEquals([await next(), await next()], ["half", "longer than before"]);
+  assertLines(await log.lastPage(), []);
+});
 
-    after = "";
-    assertEquals(await next(2), "half,longer than before");
+Deno.test("readServerLogPage() returns each complete line once", async () => {
+  await using log = await createServerLog();
 
-    // The log is replaced without a rotation.
-    await Deno.writeTextFile(path, "other\n");
-    assertEquals(await next(), "gap other");
+  await log.append("a\nä\nincomplete");
 
-    // A line that is longer than a page arrives in two parts.
-    await append(`${"x".repeat(1_500_000)}\n`);
-    assertEquals((await next() + await next()).length, 1_500_000);
+  assertLines(await log.nextPage(1), ["a"]);
+  assertLines(await log.nextPage(), ["ä"]);
+  assertLines(await log.nextPage(), []);
+});
 
-    after = "";
-    assertEquals([await next(), await next()], ["gap ", ""]);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+Deno.test("readServerLogPage() finishes the rotated file before it continues with the new one", async () => {
+  await using log = await createServerLog();
+  await log.append("a\nä\nhal");
+  await log.nextPage();
+
+  await log.append("f\n");
+  await log.rotate();
+  await log.append("longer than before\n");
+
+  assertLines(await log.nextPage(), ["half"]);
+  assertLines(await log.nextPage(), ["longer than before"]);
+});
+
+Deno.test("readServerLogPage() fills the last page from the rotated file", async () => {
+  await using log = await createServerLog();
+  await log.append("oldest\nold\n");
+  await log.rotate();
+  await log.append("new\n");
+
+  assertLines(await log.lastPage(2), ["old", "new"]);
+});
+
+Deno.test("readServerLogPage() reports a gap if the log was replaced without a rotation", async () => {
+  await using log = await createServerLog();
+  await log.append("rotated\n");
+  await log.rotate();
+  await log.append("first\n");
+  await log.nextPage();
+
+  await log.overwrite("other\n");
+  const page = await log.nextPage();
+
+  assertEquals(page.lines, ["other"]);
+  assertEquals(page.may_lack_lines, true);
+});
+
+Deno.test("readServerLogPage() splits a line that is longer than a page", async () => {
+  await using log = await createServerLog();
+  await log.append("short\n");
+  await log.nextPage();
+  await log.append(`${LONGER_THAN_A_PAGE}\n`);
+
+  const first = await log.nextPage();
+  const second = await log.nextPage();
+
+  assertEquals(first.may_lack_lines, false);
+  assertLines(second, [LONGER_THAN_A_PAGE.slice(first.lines.join().length)]);
+});
+
+Deno.test("readServerLogPage() skips a last line that is longer than a page, and reports the gap", async () => {
+  await using log = await createServerLog();
+  await log.append(`${LONGER_THAN_A_PAGE}\n`);
+
+  const page = await log.lastPage();
+
+  assertEquals(page.lines, []);
+  assertEquals(page.may_lack_lines, true);
+  assertLines(await log.nextPage(), []);
 });

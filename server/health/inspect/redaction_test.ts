@@ -1,38 +1,66 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertNotMatch } from "@std/assert";
 import { redactConfig, redactDeeply, redactServerLog } from "./redaction.ts";
 
-Deno.test("redactServerLog() keeps a line up to its first statement or value", () => {
-  for (
-    const [kept, hidden] of [
-      ['12:00 [7] LOG:  listening on "::1"', ""],
-      ["[7] STATEMENT:  ", "select 'LOG:  x'"],
-      ["", "\tLOG:  the second line of a statement"],
-      ["", "curl: x"],
-      ["DETAIL:  ", "Key (mail)=(x) already exists."],
-      ["ERROR:  syntax error at or near ", '"x"'],
-      ["LOG:  duration: 1 ms  statement: ", "select 1"],
-      ["LOG:  execute <unnamed>: ", "select 1"],
-      ['LOG:  parameter "a" changed to ', '"x"'],
-      ["LOG:  ", "AUDIT: SESSION,1,1,DDL,ALTER ROLE,,,alter role a password 'x'"],
-      ["LOG:  ", "the card number is 4111"],
-      ["LOG:  redo starts at 0/3000028", ""],
-      ['FATAL:  invalid value for parameter "a": ', '"x"'],
-    ] as const
-  ) {
-    assertEquals(redactServerLog([kept + hidden]), [kept + (hidden && "[redacted]")]);
-  }
+function redactLine(line: string): string {
+  return redactServerLog([line]).join("\n");
+}
+
+Deno.test("redactServerLog() keeps a known message without user data", () => {
+  assertEquals(redactLine('12:00 [7] LOG:  listening on "::1"'), '12:00 [7] LOG:  listening on "::1"');
+  assertEquals(redactLine("LOG:  redo starts at 0/3000028"), "LOG:  redo starts at 0/3000028");
 });
 
-Deno.test("a secret that redactConfig() hides is also redacted from log messages", () => {
-  const command = 'push -k "hunter2"';
-  const rule = "host all all all radius radiussecrets=hunter2";
-  const { shown, secrets } = redactConfig({
-    parameters: { work_mem: "4MB", archive_command: command, "a.b": "hunt" },
-    hba: [{ name: "r", rule }],
-  });
-  const log = [rule, command, JSON.stringify(command), "password=hunter3"];
+Deno.test("redactServerLog() hides a statement", () => {
+  assertEquals(redactLine("[7] STATEMENT:  select 'LOG:  x'"), "[7] STATEMENT:  [redacted]");
+  assertEquals(redactLine("LOG:  duration: 1 ms  statement: select 1"), "LOG:  duration: 1 ms  statement: [redacted]");
+  assertEquals(redactLine("LOG:  execute <unnamed>: select 1"), "LOG:  execute <unnamed>: [redacted]");
+});
 
-  assertEquals(JSON.stringify(redactDeeply({ shown, log }, secrets)).match(/hunt/), null);
+Deno.test("redactServerLog() hides a value", () => {
+  assertEquals(redactLine("DETAIL:  Key (mail)=(x) already exists."), "DETAIL:  [redacted]");
+  assertEquals(redactLine('ERROR:  syntax error at or near "x"'), "ERROR:  syntax error at or near [redacted]");
+  assertEquals(redactLine('LOG:  parameter "a" changed to "x"'), 'LOG:  parameter "a" changed to [redacted]');
+  assertEquals(
+    redactLine('FATAL:  invalid value for parameter "a": "x"'),
+    'FATAL:  invalid value for parameter "a": [redacted]',
+  );
+});
+
+Deno.test("redactServerLog() hides a message that it does not know", () => {
+  assertEquals(redactLine("LOG:  AUDIT: SESSION,1,1,DDL,ALTER ROLE,,,alter role a password 'x'"), "LOG:  [redacted]");
+  assertEquals(redactLine("LOG:  the card number is 4111"), "LOG:  [redacted]");
+});
+
+Deno.test("redactServerLog() hides all of a line that does not begin a message", () => {
+  assertEquals(redactLine("\tLOG:  the second line of a statement"), "[redacted]");
+  assertEquals(redactLine("curl: x"), "[redacted]");
+});
+
+// Every secret below contains "hunt".
+const COMMAND = 'push -k "hunter2"';
+const RULE = "host all all all radius radiussecrets=hunter2";
+const CONFIG = {
+  parameters: { work_mem: "4MB", archive_command: COMMAND, "a.b": "hunt" },
+  hba: [{ name: "r", rule: RULE }],
+};
+
+Deno.test("redactConfig() keeps a harmless parameter", () => {
+  const { shown } = redactConfig(CONFIG);
+
   assertEquals(shown.parameters.work_mem, "4MB");
+});
+
+Deno.test("redactConfig() hides the options of a pg_hba rule", () => {
+  const { shown } = redactConfig(CONFIG);
+
   assertEquals(shown.hba[0]?.rule, "host all all all radius [redacted]");
+});
+
+Deno.test("redactDeeply() hides passwords and the configuration's secrets wherever they appear", () => {
+  const { shown, secrets } = redactConfig(CONFIG);
+  const log = [RULE, COMMAND, JSON.stringify(COMMAND), "password=hunter3"];
+
+  const redacted = redactDeeply({ shown, log }, secrets);
+
+  assertNotMatch(JSON.stringify(redacted), /hunt/);
 });

@@ -1,3 +1,6 @@
+// If a commit is cancelled while it waits for standbys, its client sees a success, although a failover could still lose
+// it. Only PostgreSQL's log reveals this.
+
 import { assertEquals, assertRejects } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
@@ -5,23 +8,35 @@ import { watchForCancelledWait } from "./signals.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("cancelling a commit that waits for standbys is not reported as a success", async (t) => {
-  const path = await Deno.makeTempFile();
-  const sent = { pid: 7, ended: true, waited_for_standbys: false };
-  const cancelLogging = (line: string): Promise<unknown> =>
-    watchForCancelledWait(path, async () => {
-      await Deno.writeTextFile(path, `[7] ${line} due to user request\n`, { append: true });
-      return sent;
-    });
-  try {
-    const problem = await assertRejects(
-      () => cancelLogging("WARNING:  canceling wait for synchronous replication"),
-      Problem,
-    );
+const CANCEL_RESULT = { pid: 7, ended: true, waited_for_standbys: false };
 
-    await assertWording(t, problem.message);
-    assertEquals(await cancelLogging("ERROR:  canceling statement"), sent);
+/** Watches the cancellation of a session, during which PostgreSQL logs `loggedNow`. */
+async function cancelSession(
+  { loggedBefore = "", loggedNow }: { loggedBefore?: string; loggedNow: string },
+): Promise<unknown> {
+  const serverLog = await Deno.makeTempFile();
+  try {
+    await Deno.writeTextFile(serverLog, loggedBefore);
+    return await watchForCancelledWait(serverLog, async () => {
+      await Deno.writeTextFile(serverLog, loggedNow, { append: true });
+      return CANCEL_RESULT;
+    });
   } finally {
-    await Deno.remove(path);
+    await Deno.remove(serverLog);
   }
+}
+
+const CANCELLED_WAIT = "[7] WARNING:  canceling wait for synchronous replication due to user request\n";
+const CANCELLED_STATEMENT = "[7] ERROR:  canceling statement due to user request\n";
+
+Deno.test("cancelling a commit that waits for standbys is not reported as a success", async (t) => {
+  const problem = await assertRejects(() => cancelSession({ loggedNow: CANCELLED_WAIT }), Problem);
+
+  await assertWording(t, problem.message);
+});
+
+Deno.test("cancelling a statement succeeds, even if a wait for standbys was cancelled earlier", async () => {
+  const result = await cancelSession({ loggedBefore: CANCELLED_WAIT, loggedNow: CANCELLED_STATEMENT });
+
+  assertEquals(result, CANCEL_RESULT);
 });

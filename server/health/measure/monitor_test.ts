@@ -1,85 +1,152 @@
-// Tests the monitor, which polls all members and keeps an hour of samples for the charts.
+// Tests the monitor, which polls the nodes for their measurements ("vitals") and keeps an hour of samples for the
+// charts. By default, a node measures 5 sessions, about 100 writes per second, and 1 ms for a commit without standbys.
 
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { FACTS_MS, factsWith, measuredWith, senderWith } from "../../../tests/kits/server/facts_kit.ts";
 import { commitRateBetween } from "./facts.ts";
 import { CHART_INTERVAL_MS, chartSampleOf, Monitor } from "./monitor.ts";
 import type { ChartSampleJson } from "../schemas.ts";
 
+const HOUR_MS = 3_600_000;
 const HEALTHY = factsWith();
 
-type MemberQueries = Parameters<Monitor["measure"]>[0];
+type NodeQueries = Parameters<Monitor["measure"]>[0];
 
-/** Node 3 does not answer, and node 2 has these samples. */
-function fakeMembers(past: readonly ChartSampleJson[]): MemberQueries {
+/** Nodes 1 and 2 answer, and node 3 fails with "Gone". Only node 2 has samples of its own. */
+function fakeNodes(samplesOfNode2: readonly ChartSampleJson[] = []): NodeQueries {
   const endpoint = <T>(answer: (id: number) => T) => ({
     ask: (id: number) => id === 3 ? Promise.reject(new Error("Gone")) : Promise.resolve(answer(id)),
   });
-  return { vitals: endpoint(() => measuredWith()), samples: endpoint((id) => id === 2 ? past : []) };
+  return { vitals: endpoint(() => measuredWith()), samples: endpoint((id) => id === 2 ? samplesOfNode2 : []) };
 }
 
-Deno.test("a commit's latency is its local time and the wait for the fastest standbys of the rule", () => {
-  const senders = [senderWith(2, 7, null), senderWith(3, 2, null), senderWith(4, 0.1, null)];
-  const latency = (required: number): number | null =>
-    chartSampleOf(
-      FACTS_MS,
-      factsWith({ cluster: { sync: { mode: "quorum", standbys: [2, 3, 5], required, degraded: false } } }),
-      new Map([[1, measuredWith({ server: { senders } })]]),
-    ).commit_ms;
+const stuck = { ask: () => Promise.reject(new Error("Stuck")) };
+const STUCK_NODES: NodeQueries = { vitals: stuck, samples: stuck };
 
-  // A local commit takes 1 ms. Node 4 is not in the rule, and node 5 does not stream.
-  assertEquals([0, 1, 2, 3].map(latency), [1, 3, 8, null]);
+/** The charted latency of a commit that needs `required` of the synchronous standbys 2, 3 and 5. */
+function commitLatencyMs({ required }: { required: number }): number | null {
+  // Node 4 is the fastest, but is not a synchronous standby. Node 5 does not stream.
+  const flushLags = [{ id: 2, lagMs: 7 }, { id: 3, lagMs: 2 }, { id: 4, lagMs: 0.1 }];
+  const senders = flushLags.map(({ id, lagMs }) => senderWith(id, lagMs, null));
+  const facts = factsWith({ cluster: { sync: { mode: "quorum", standbys: [2, 3, 5], required, degraded: false } } });
+  return chartSampleOf(FACTS_MS, facts, new Map([[1, measuredWith({ server: { senders } })]])).commit_ms;
+}
+
+Deno.test("chartSampleOf() adds the wait for the fastest synchronous standbys to a commit's latency", () => {
+  assertEquals(commitLatencyMs({ required: 0 }), 1);
+  assertEquals(commitLatencyMs({ required: 1 }), 1 + 2);
+  assertEquals(commitLatencyMs({ required: 2 }), 1 + 7);
 });
 
-Deno.test("the probe's own commits are not counted as writes, and a standby has no rate", () => {
+Deno.test("chartSampleOf() has no commit latency if too few standbys stream", () => {
+  assertEquals(commitLatencyMs({ required: 3 }), null);
+});
+
+// The probe is pgraft's own test transaction, which it commits on the primary again and again.
+
+Deno.test("commitRateBetween() does not count the probe's commits as writes", () => {
   const before = { atMs: 0, nextXid: 100, probe: { commits: 4, tookMs: 4 } };
+  // Five seconds and 510 transactions later. Ten of them were the probe's, and took 20 ms.
   const after = { atMs: 5000, nextXid: 610, probe: { commits: 14, tookMs: 24 } };
 
   assertEquals(commitRateBetween(before, after), { writesPerSecond: 100, localCommitMs: 2 });
-  assertEquals(commitRateBetween(before, { ...after, probe: before.probe }), null);
 });
 
-Deno.test("a monitor keeps one hour of samples, and continues without an unreachable member", async () => {
-  let nowMs = FACTS_MS;
-  const monitor = new Monitor(() => nowMs += CHART_INTERVAL_MS);
+Deno.test("commitRateBetween() has no rate for a standby, on which the probe commits nothing", () => {
+  const probe = { commits: 4, tookMs: 4 };
 
-  for (let round = 0; round < 2000; round++) {
-    await monitor.measure(fakeMembers([]), [1, 2, 3], () => HEALTHY);
+  assertEquals(commitRateBetween({ atMs: 0, nextXid: 100, probe }, { atMs: 5000, nextXid: 610, probe }), null);
+});
+
+Deno.test("a monitor keeps the last hour of samples", async () => {
+  let nowMs = FACTS_MS;
+  const monitor = new Monitor(() => nowMs);
+
+  while (nowMs < FACTS_MS + 3 * HOUR_MS) {
+    nowMs += CHART_INTERVAL_MS;
+    await monitor.measure(fakeNodes(), [1, 2, 3], () => HEALTHY);
   }
 
-  assertEquals(monitor.samples.length, 720);
-  assertEquals(monitor.samples.at(-1), {
-    at_ms: nowMs,
+  assertEquals(monitor.samples.length, 720, "one every five seconds");
+  assertEquals(monitor.samples.at(-1)?.at_ms, nowMs);
+});
+
+Deno.test("a monitor samples the other nodes if one is unreachable", async () => {
+  const monitor = new Monitor(() => FACTS_MS);
+
+  await monitor.measure(fakeNodes(), [1, 2, 3], () => HEALTHY);
+
+  assertEquals(monitor.samples, [{
+    at_ms: FACTS_MS,
     writes_per_second: 100,
     commit_ms: null,
     lag_bytes: 0,
-    sessions: 10,
-  });
+    sessions: 2 * 5,
+  }]);
+});
+
+Deno.test("a monitor records the error of a node that has never answered, once that has lasted", async () => {
+  let nowMs = FACTS_MS;
+  const monitor = new Monitor(() => nowMs);
+  await monitor.measure(fakeNodes(), [1, 2, 3], () => HEALTHY);
+
+  nowMs += 20_000;
+  await monitor.measure(fakeNodes(), [1, 2, 3], () => HEALTHY);
+
   assertEquals([...monitor.vitals.values()].map(({ failure }) => failure), [null, null, "Gone"]);
 });
 
-Deno.test("a node that has just started takes the last hour from another", async () => {
-  const past = [-4_000_000, -10_000, -5000, 1].map((ms) => chartSampleOf(FACTS_MS + ms, HEALTHY, new Map()));
+Deno.test("a new monitor takes the last hour's samples from another node", async () => {
+  // The first is more than an hour old, and the last is from the future.
+  const offsetsMs = [-4_000_000, -10_000, -5000, 1];
+  const samples = offsetsMs.map((offsetMs) => chartSampleOf(FACTS_MS + offsetMs, HEALTHY, new Map()));
   const monitor = new Monitor(() => FACTS_MS);
-  await monitor.measure(fakeMembers(past), [1, 2, 3], () => HEALTHY);
+
+  await monitor.measure(fakeNodes(samples), [1, 2, 3], () => HEALTHY);
 
   assertEquals(monitor.samples.map(({ at_ms }) => at_ms - FACTS_MS), [-10_000, -5000, 0]);
 });
 
-Deno.test("a member that stops answering keeps its last measurement for a while, and is then named", async () => {
+/** Returns a new monitor after it has polled node 1 at each of these times. */
+async function monitorAfter(...polls: { atSecond: number; nodes: NodeQueries }[]): Promise<Monitor> {
   let nowMs = 0;
   const monitor = new Monitor(() => nowMs);
-  const stuck = { ask: () => Promise.reject(new Error("Stuck")) };
-  const failing = { vitals: stuck, samples: stuck };
-  const after = async (seconds: number, ask: MemberQueries): Promise<unknown[]> => {
-    nowMs = seconds * 1000;
-    await monitor.measure(ask, [1], () => HEALTHY);
-    const { server, failure } = monitor.vitals.get(1) ?? {};
-    return [server !== undefined, failure, monitor.samples.at(-1)?.sessions];
-  };
+  for (const { atSecond, nodes } of polls) {
+    nowMs = atSecond * 1000;
+    await monitor.measure(nodes, [1], () => HEALTHY);
+  }
+  return monitor;
+}
 
-  assertEquals(await after(1, fakeMembers([])), [true, null, 5]);
-  assertEquals(await after(11, failing), [true, null, null]);
-  assertEquals(await after(21, failing), [false, "Stuck", null]);
-  assertEquals(await after(26, fakeMembers([])), [true, null, 5]);
+Deno.test("a monitor keeps a silent node's vitals for a while, but does not chart them", async () => {
+  const { vitals, samples } = await monitorAfter({ atSecond: 1, nodes: fakeNodes() }, {
+    atSecond: 11,
+    nodes: STUCK_NODES,
+  });
+
+  assert(vitals.get(1)?.server);
+  assertEquals(vitals.get(1)?.failure, null);
+  assertEquals(samples.map(({ sessions }) => sessions), [5, null]);
+});
+
+Deno.test("a monitor replaces a node's vitals with the error after 15 seconds of silence", async () => {
+  const { vitals, samples } = await monitorAfter({ atSecond: 1, nodes: fakeNodes() }, {
+    atSecond: 11,
+    nodes: STUCK_NODES,
+  }, { atSecond: 21, nodes: STUCK_NODES });
+
+  assertEquals(vitals.get(1)?.server, undefined);
+  assertEquals(vitals.get(1)?.failure, "Stuck");
+  assertEquals(samples.at(-1)?.sessions, null);
+});
+
+Deno.test("a monitor clears the error when a silent node answers again", async () => {
+  const { vitals, samples } = await monitorAfter({ atSecond: 1, nodes: fakeNodes() }, {
+    atSecond: 21,
+    nodes: STUCK_NODES,
+  }, { atSecond: 26, nodes: fakeNodes() });
+
+  assert(vitals.get(1)?.server);
+  assertEquals(vitals.get(1)?.failure, null);
+  assertEquals(samples.at(-1)?.sessions, 5);
 });

@@ -10,45 +10,76 @@ import { postgresNotReadyReason } from "./probes.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a single node is live, ready and healthy, for GET and HEAD", () =>
-  withNode(async ({ ask }) => {
-    const endpoints: [path: string, body: unknown][] = [
-      ["/livez", { live: true }],
-      ["/readyz", { ready: true }],
-      ["/health", { health: "true", reason: "" }],
-    ];
+const PROBES = [
+  { path: "/livez", expected: { live: true } },
+  { path: "/readyz", expected: { ready: true } },
+  { path: "/health", expected: { health: "true", reason: "" } },
+];
 
-    for (const [path, expected] of endpoints) {
+for (const { path, expected } of PROBES) {
+  Deno.test(`GET ${path} succeeds on a single node`, () =>
+    withNode(async ({ ask }) => {
+      const { status, body } = await ask("GET", path);
+
+      assertEquals(status, 200);
+      assertEquals(body, expected);
+    }));
+
+  Deno.test(`HEAD ${path} responds like GET, without a body`, () =>
+    withNode(async ({ ask }) => {
       const get = await ask("GET", path);
-      assertEquals([get.status, get.body], [200, expected]);
       const head = await ask("HEAD", path);
-      assertEquals([head.status, head.body], [200, { text: "" }]);
-      assertEquals(head.headers.get("content-type"), get.headers.get("content-type"));
-      const post = await ask("POST", path, {});
-      assertEquals([post.status, post.headers.get("allow")], [405, "GET, HEAD"]);
-    }
-  }));
 
-Deno.test("/metrics is valid Prometheus text and counts requests, including those for unknown paths", () =>
+      assertEquals(head.status, 200);
+      assertEquals(head.body, { text: "" });
+      assertEquals(head.headers.get("content-type"), get.headers.get("content-type"));
+    }));
+
+  Deno.test(`POST ${path} is not allowed`, () =>
+    withNode(async ({ ask }) => {
+      const { status, headers } = await ask("POST", path, {});
+
+      assertEquals(status, 405);
+      assertEquals(headers.get("allow"), "GET, HEAD");
+    }));
+}
+
+Deno.test("GET /metrics returns valid Prometheus text", () =>
   withNode(async ({ ask }) => {
+    // Some series appear only after a request.
     await ask("PUT", "/v1/kv/a", { value: "1" });
-    await ask("GET", "/v1/kv/b");
     await ask("GET", "/nowhere");
 
     const { status, headers, body } = await ask("GET", "/metrics");
+
     assertEquals(status, 200);
     assertMatch(headers.get("content-type") ?? "", /^text\/plain; version=0\.0\.4/);
-
-    const text = String(body.text);
-    assertEquals(checkExposition(text), []);
-    assertMatch(text, /^pgraft_http_requests_total\{method="PUT",status="2xx"\} 1$/m);
-    assertMatch(text, /^pgraft_http_requests_total\{method="GET",status="4xx"\} 2$/m);
-    assertEquals((await ask("HEAD", "/metrics")).status, 200);
+    const violations = checkExposition(String(body.text));
+    assertEquals(violations, []);
   }));
 
-Deno.test("a node is ready when its own PostgreSQL serves, and not before", async (t) => {
-  const standby = { primary: null };
-  const primary = (open: boolean): Parameters<typeof postgresNotReadyReason>[0] => ({
+Deno.test("GET /metrics counts requests, including those for unknown paths", () =>
+  withNode(async ({ ask }) => {
+    await ask("PUT", "/v1/kv/a", { value: "1" });
+    await ask("GET", "/v1/kv/missing");
+    await ask("GET", "/nowhere");
+
+    const { body } = await ask("GET", "/metrics");
+
+    assertMatch(String(body.text), /^pgraft_http_requests_total\{method="PUT",status="2xx"\} 1$/m);
+    assertMatch(String(body.text), /^pgraft_http_requests_total\{method="GET",status="4xx"\} 2$/m);
+  }));
+
+Deno.test("HEAD /metrics succeeds", () =>
+  withNode(async ({ ask }) => {
+    const { status } = await ask("HEAD", "/metrics");
+
+    assertEquals(status, 200);
+  }));
+
+/** The report of a running primary. It is open once pgraft lets it accept clients. */
+function primaryReport({ open }: { open: boolean }): Parameters<typeof postgresNotReadyReason>[0] {
+  return {
     state: "running",
     primary: {
       epoch: 1,
@@ -63,39 +94,42 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", asyn
       probeLsn: 0,
       admitted: [],
     },
-  });
-  const ready: Parameters<typeof postgresNotReadyReason>[0][] = [
-    null,
-    { ...standby, state: "streaming" },
-    primary(true),
-  ];
+  };
+}
 
-  for (const report of ready) {
-    assertEquals(postgresNotReadyReason(report), null);
-  }
+const STANDBY = { state: "streaming", primary: null } as const;
 
+Deno.test("postgresNotReadyReason() has no reason for a node without PostgreSQL", () => {
+  assertEquals(postgresNotReadyReason(null), null);
+});
+
+Deno.test("postgresNotReadyReason() has no reason for a server that accepts clients", () => {
+  assertEquals(postgresNotReadyReason(STANDBY), null);
+  assertEquals(postgresNotReadyReason(primaryReport({ open: true })), null);
+});
+
+Deno.test("postgresNotReadyReason() says why a server accepts no clients", async (t) => {
   const reasons = {
     "not started": postgresNotReadyReason("not started"),
-    "cloning": postgresNotReadyReason({ ...standby, state: "cloning" }),
-    "starting": postgresNotReadyReason({ ...standby, state: "starting" }),
-    "a closed primary": postgresNotReadyReason(primary(false)),
-    "a closed standby": postgresNotReadyReason({ ...standby, state: "streaming", isClosed: true }),
-    "logins refused": postgresNotReadyReason({ ...standby, state: "streaming", loginsRefused: "a" }),
+    "cloning": postgresNotReadyReason({ ...STANDBY, state: "cloning" }),
+    "starting": postgresNotReadyReason({ ...STANDBY, state: "starting" }),
+    "a closed primary": postgresNotReadyReason(primaryReport({ open: false })),
+    "a closed standby": postgresNotReadyReason({ ...STANDBY, isClosed: true }),
+    "logins refused": postgresNotReadyReason({ ...STANDBY, loginsRefused: "a" }),
   };
 
   for (const [name, reason] of Object.entries(reasons)) assert(reason !== null, name);
-
   await assertWording(t, reasons);
 });
 
-Deno.test("the readiness reason does not reveal the server's error message", async (t) => {
-  const report = {
-    state: "stopped",
-    primary: null,
-    status_message: "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
-  } as const;
+Deno.test("postgresNotReadyReason() does not reveal the server's error message", async (t) => {
+  const secret = "AKIA";
+  const message = `PostgreSQL did not start; its log ends with: invalid value: s3 --key=${secret}`;
+  const report = { state: "stopped", primary: null, status_message: message } as const;
+
   const reason = postgresNotReadyReason(report);
 
-  assert(reason !== null && !reason.includes("AKIA"));
+  assert(reason !== null);
+  assert(!reason.includes(secret));
   await assertWording(t, reason);
 });

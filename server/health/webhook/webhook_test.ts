@@ -1,7 +1,7 @@
-// Tests the webhook's notifications and outbox. `findingNotifications()` takes the findings already announced, those to
-// announce now, and other current ones that may hide them.
+// Tests what the webhook is told. A finding is something that an operator should know about the cluster's health. It is
+// announced when it begins and when it ends. Messages wait in a replicated outbox until they are delivered.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertNotEquals, assertNotMatch } from "@std/assert";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { FACTS_MS, type FactsChange, factsWith, measuredWith } from "../../../tests/kits/server/facts_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -22,191 +22,306 @@ import { readLocalState } from "./webhook.ts";
 const assertWording = wordingOf(import.meta.url);
 
 const TARGET = { url: "https://chat.example.com/hooks/KEY", secret: "whsec_a2V5" };
-const CONFIGURED = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
+const EMPTY_OUTBOX = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
 
-function finding(
-  code: FindingCode,
-  severity: AnnouncedFinding["severity"] = "problem",
-  member = "n2",
-): AnnouncedFinding {
-  return { code, severity, member, title: code, text: "", command: "" };
+/** By default, a problem of the node n2. */
+function finding(code: FindingCode, fields: Partial<AnnouncedFinding> = {}): AnnouncedFinding {
+  return { code, severity: "problem", member: "n2", title: code, text: "", command: "", ...fields };
 }
 
-function began(id: string, text = ""): WebhookMessage {
+function clusterFinding(code: FindingCode, fields: Partial<AnnouncedFinding> = {}): AnnouncedFinding {
+  return finding(code, { member: null, ...fields });
+}
+
+const LOW_DISK = finding("disk", { severity: "warning" });
+const FULL_DISK = finding("disk");
+
+/** A message which says that a disk is full. */
+function message(fields: Partial<WebhookMessage> = {}): WebhookMessage {
   return {
-    id,
+    id: "",
     timestamp: "",
     cluster: "shop",
     event: "finding.began",
     severity: "problem",
-    text,
-    finding: finding("disk"),
-  };
+    text: "",
+    finding: FULL_DISK,
+    ...fields,
+  } as WebhookMessage;
 }
 
-Deno.test("a finding is announced when it begins, changes its severity, or is known to have ended", () => {
-  const [low, full, unreachable] = [finding("disk", "warning"), finding("disk"), finding("node_unreachable")];
-  const cases: [
-    open: AnnouncedFinding[],
-    present: AnnouncedFinding[],
-    others: AnnouncedFinding[],
-    notification: string[],
-  ][] = [
-    [[], [low], [], ["began disk n2"]],
-    [[low], [low], [], []],
-    [[low], [full], [], ["began disk n2"]],
-    [[full], [low], [], ["began disk n2"]],
-    [[full], [full, low], [], []],
-    [[full], [], [], ["ended disk n2"]],
-    [[full], [], [full], []],
-    [[full], [unreachable], [], ["began node_unreachable n2"]],
-    [[full], [], [finding("node_unreachable", "problem", "n3")], ["ended disk n2"]],
-  ];
+interface Situation {
+  /** The findings whose beginning was announced earlier. */
+  readonly announced?: AnnouncedFinding[];
+  readonly current?: AnnouncedFinding[];
+  /** What else is present, but is not announced itself, such as the consequences of a finding. */
+  readonly symptoms?: AnnouncedFinding[];
+}
 
-  for (const [open, present, others, notification] of cases) {
-    assertEquals([...findingNotifications(open, present, others).keys()], notification);
-  }
+/** The notifications that are due, each as "began" or "ended", the code, and whom it concerns. */
+function due({ announced = [], current = [], symptoms = [] }: Situation): string[] {
+  return [...findingNotifications(announced, current, symptoms).keys()];
+}
+
+Deno.test("a new finding is announced", () => {
+  assertEquals(due({ current: [LOW_DISK] }), ["began disk n2"]);
 });
 
-Deno.test("a finding is announced at every change of its severity", () => {
-  let state = CONFIGURED;
-  for (const severity of ["problem", "warning", "problem"] as const) {
-    for (const notification of findingNotifications(state.open, [finding("disk", severity)], []).values()) {
-      state = applyToWebhook(state, { type: "add", count: state.count, message: { ...began(""), ...notification } });
+Deno.test("a finding that persists is not announced again", () => {
+  assertEquals(due({ announced: [LOW_DISK], current: [LOW_DISK] }), []);
+});
+
+Deno.test("a finding is announced again if its severity changes", () => {
+  assertEquals(due({ announced: [LOW_DISK], current: [FULL_DISK] }), ["began disk n2"]);
+  assertEquals(due({ announced: [FULL_DISK], current: [LOW_DISK] }), ["began disk n2"]);
+});
+
+Deno.test("a finding is announced again if it returns to an earlier severity", () => {
+  let outbox = EMPTY_OUTBOX;
+
+  for (const current of [FULL_DISK, LOW_DISK, FULL_DISK]) {
+    for (const notification of findingNotifications(outbox.open, [current], []).values()) {
+      outbox = applyToWebhook(outbox, { type: "add", count: outbox.count, message: message(notification) });
     }
   }
 
-  assertEquals(state.waiting.map(({ severity }) => severity), ["problem", "warning", "problem"]);
+  assertEquals(outbox.waiting.map(({ severity }) => severity), ["problem", "warning", "problem"]);
 });
 
-Deno.test("a finding is not resolved while a worse one replaces or hides it", () => {
-  const wraparound = { ...finding("wraparound"), subject: "primary" };
-  const ofCluster = (code: FindingCode): AnnouncedFinding => ({ ...finding(code), member: null });
-  const cases: [announcedBefore: AnnouncedFinding, now: AnnouncedFinding, isOver: boolean][] = [
-    [finding("certificate"), finding("certificate_expiry"), false],
-    [finding("certificate"), finding("certificate_expiry", "problem", "n3"), true],
-    [finding("lag"), finding("server"), false],
-    [finding("wraparound"), finding("server"), false],
-    [wraparound, { ...wraparound, member: "n3" }, false],
-    [wraparound, { ...wraparound, member: "n3", title: "reworded" }, false],
-    [finding("disk"), finding("disk", "problem", "n3"), true],
-    [finding("node_unreachable"), finding("server"), true],
-    [finding("disk"), finding("server"), true],
-    [finding("node_unreachable"), ofCluster("not_writable"), true],
-    [ofCluster("one_zone"), ofCluster("not_writable"), false],
-    [ofCluster("no_candidate"), ofCluster("degraded"), false],
-    [ofCluster("standalone_router_failing"), ofCluster("standalone_router_lost"), false],
-    [ofCluster("backup_behind"), ofCluster("backup_upload"), false],
-    [ofCluster("backup_upload"), ofCluster("backup_key"), true],
-  ];
-  const wrong = cases.filter(([announcedBefore, now, isOver]) =>
-    findingNotifications([announcedBefore], [], [now]).size !== Number(isOver)
-  );
-
-  assertEquals(wrong.map(([announcedBefore, now]) => `${announcedBefore.code}, then ${now.code}`), []);
+Deno.test("only the worst of a node's findings with one code counts", () => {
+  assertEquals(due({ announced: [FULL_DISK], current: [FULL_DISK, LOW_DISK] }), []);
 });
 
-Deno.test("a finding continues on another node only if it has the same subject", () => {
-  const onPrimary = (id: number, change: FactsChange): AnnouncedFinding[] => {
+Deno.test("a finding that has disappeared ends", () => {
+  assertEquals(due({ announced: [FULL_DISK] }), ["ended disk n2"]);
+});
+
+Deno.test("a finding does not end while it remains as a symptom", () => {
+  assertEquals(due({ announced: [FULL_DISK], symptoms: [FULL_DISK] }), []);
+});
+
+Deno.test("a finding does not end while its node is unreachable", () => {
+  assertEquals(due({ announced: [FULL_DISK], current: [finding("node_unreachable")] }), ["began node_unreachable n2"]);
+});
+
+Deno.test("a finding ends whatever another node has", () => {
+  const onN3 = (code: FindingCode): AnnouncedFinding[] => [finding(code, { member: "n3" })];
+
+  assertEquals(due({ announced: [FULL_DISK], symptoms: onN3("node_unreachable") }), ["ended disk n2"]);
+  assertEquals(due({ announced: [FULL_DISK], symptoms: onN3("disk") }), ["ended disk n2"]);
+  assertEquals(due({ announced: [finding("certificate")], symptoms: onN3("certificate_expiry") }), [
+    "ended certificate n2",
+  ]);
+});
+
+/** Whether an announced finding that has disappeared ends while `symptom` is present. */
+function endsDespite(announced: AnnouncedFinding, symptom: AnnouncedFinding): boolean {
+  return due({ announced: [announced], symptoms: [symptom] }).length === 1;
+}
+
+Deno.test("a finding does not end while a worse form of it is present", () => {
+  assert(!endsDespite(finding("certificate"), finding("certificate_expiry")));
+  assert(!endsDespite(clusterFinding("no_candidate"), clusterFinding("degraded")));
+  assert(!endsDespite(clusterFinding("standalone_router_failing"), clusterFinding("standalone_router_lost")));
+  assert(!endsDespite(clusterFinding("backup_behind"), clusterFinding("backup_upload")));
+});
+
+Deno.test("a finding ends while an unrelated one is present", () => {
+  assert(endsDespite(clusterFinding("backup_upload"), clusterFinding("backup_key")));
+});
+
+Deno.test("a finding does not end while the outage of PostgreSQL hides it", () => {
+  assert(!endsDespite(finding("lag"), finding("server")));
+  assert(!endsDespite(finding("wraparound"), finding("server")));
+  assert(!endsDespite(clusterFinding("one_zone"), clusterFinding("not_writable")));
+});
+
+Deno.test("a finding that is detected without PostgreSQL ends during its outage", () => {
+  assert(endsDespite(finding("node_unreachable"), finding("server")));
+  assert(endsDespite(finding("disk"), finding("server")));
+  assert(endsDespite(finding("node_unreachable"), clusterFinding("not_writable")));
+});
+
+Deno.test("a finding does not end while another node has it with the same subject", () => {
+  const onN2 = finding("wraparound", { subject: "primary" });
+
+  assert(!endsDespite(onN2, { ...onN2, member: "n3" }));
+  assert(!endsDespite(onN2, { ...onN2, member: "n3", title: "reworded" }));
+});
+
+/** The notifications that are due if the primary n1 had the fault `before`, and its successor n2 has `after`. */
+function dueAfterFailover(before: FactsChange, after: FactsChange): string[] {
+  const findingsOnPrimary = (id: number, fault: FactsChange): AnnouncedFinding[] => {
     const primary = { id, epoch: 1, timeline: 1, lsn: "0/1" };
-    return findingsToAnnounce(
-      new Findings().of(factsWith({ cluster: { primary }, each: { [id]: measuredWith(change) } })),
-    );
+    const facts = factsWith({ cluster: { primary }, each: { [id]: measuredWith(fault) } });
+    return findingsToAnnounce(new Findings().of(facts));
   };
-  const certificate = (server: "api", hours: number): FactsChange => ({
-    measured: { certificates: [{ server, path: "", expiresAtMs: FACTS_MS + hours * 3_600_000 }] },
-  });
-  const subscription = (name: string): FactsChange => ({
-    measured: { failingSubscriptions: [{ id: 1, name, database: "shop", isReceiving: false, errors: 1 }] },
-  });
-  const hiddenFrom = (role: string): FactsChange => ({ server: { hiddenWarnings: [{ role, database: null }] } });
-  const primaryFaults = { server: { oldestXidAge: 2e9, isArchiveFailing: true } };
+  const announced = findingsOnPrimary(1, before);
+  assertNotEquals(announced, []);
+  return due({ announced, symptoms: findingsOnPrimary(2, after) });
+}
 
-  const cases: [before: FactsChange, after: FactsChange, ended: string[]][] = [
-    [certificate("api", 100), certificate("api", 100), ["ended certificate n1"]],
-    [subscription("a"), subscription("a"), []],
-    [subscription("a"), subscription("b"), ["ended subscription n1"]],
-    [hiddenFrom("a"), hiddenFrom("a"), []],
-    [hiddenFrom("a"), hiddenFrom("b"), ["ended hidden_warnings n1"]],
-    [primaryFaults, primaryFaults, []],
-  ];
+function failingSubscription(name: string): FactsChange {
+  return { measured: { failingSubscriptions: [{ id: 1, name, database: "shop", isReceiving: false, errors: 1 }] } };
+}
 
-  for (const [before, after, ended] of cases) {
-    const announced = onPrimary(1, before);
-    assert(announced.length > 0);
-    assertEquals([...findingNotifications(announced, [], onPrimary(2, after)).keys()], ended);
-  }
+function warningsHiddenFrom(role: string): FactsChange {
+  return { server: { hiddenWarnings: [{ role, database: null }] } };
+}
+
+Deno.test("a finding about the database continues on the new primary", () => {
+  const wraparoundAndArchiving = { server: { oldestXidAge: 2e9, isArchiveFailing: true } };
+
+  assertEquals(dueAfterFailover(wraparoundAndArchiving, wraparoundAndArchiving), []);
+  assertEquals(dueAfterFailover(failingSubscription("a"), failingSubscription("a")), []);
+  assertEquals(dueAfterFailover(warningsHiddenFrom("a"), warningsHiddenFrom("a")), []);
 });
 
-Deno.test("the routers of each token are announced and resolved separately", () => {
-  const failing = (token: string): AnnouncedFinding => ({
-    ...finding("standalone_router_failing", "warning"),
-    member: null,
-    subject: token,
-  });
-  const [staging, shop] = [failing("staging"), failing("shop")];
-
-  const afterSecondFails = findingNotifications([staging], [staging, shop], []);
-  const afterFirstRecovers = findingNotifications([staging, shop], [shop], []);
-
-  assertEquals([...afterSecondFails.keys()], ["began standalone_router_failing shop"]);
-  assertEquals([...afterFirstRecovers.keys()], ["ended standalone_router_failing staging"]);
+Deno.test("a finding ends if the new primary has it for another subscription or role", () => {
+  assertEquals(dueAfterFailover(failingSubscription("a"), failingSubscription("b")), ["ended subscription n1"]);
+  assertEquals(dueAfterFailover(warningsHiddenFrom("a"), warningsHiddenFrom("b")), ["ended hidden_warnings n1"]);
 });
 
-Deno.test("a finding that expires after a day is not announced as resolved", async (t) => {
-  const [notification] = findingNotifications([finding("no_redundancy")], [], []).values();
+Deno.test("a finding about a node's own certificate does not continue on the new primary", () => {
+  const expiresAtMs = FACTS_MS + 100 * 3_600_000;
+  const expiring: FactsChange = { measured: { certificates: [{ server: "api", path: "", expiresAtMs }] } };
+
+  assertEquals(dueAfterFailover(expiring, expiring), ["ended certificate n1"]);
+});
+
+Deno.test("the failing routers of each token are a finding of their own", () => {
+  const staging = clusterFinding("standalone_router_failing", { severity: "warning", subject: "staging" });
+  const shop = { ...staging, subject: "shop" };
+
+  assertEquals(due({ announced: [staging], current: [staging, shop] }), ["began standalone_router_failing shop"]);
+  assertEquals(due({ announced: [staging, shop], current: [shop] }), ["ended standalone_router_failing staging"]);
+});
+
+Deno.test("a finding that merely expires after a day is not called resolved", async (t) => {
+  const announced = [finding("no_redundancy")];
+
+  const [notification] = findingNotifications(announced, [], []).values();
+
   await assertWording(t, notification?.text);
 });
 
-Deno.test("the possible loss of a forced failover that never opened is announced with the next primary", async (t) => {
-  const record = (epoch: number, fields: Partial<HistoryRecord> = {}): HistoryRecord =>
-    ({
-      epoch,
-      kind: "failover",
-      from: 1,
-      to: 2,
-      detail: { kind: "stopped" },
-      possibleLoss: null,
-      openedAtMs: epoch,
-      ...fields,
-    }) as HistoryRecord;
-  const history = [record(1), record(2, { possibleLoss: { kind: "forced" }, openedAtMs: null }), record(3), record(4)];
-  const announcedBefore = primaryChangeNotifications(history, 1, String);
+/** The failover that began an epoch. Its primary accepted clients at `openedAtMs`, or never if that is null. */
+function failover(fields: Pick<HistoryRecord, "epoch" | "openedAtMs"> & Partial<HistoryRecord>): HistoryRecord {
+  return {
+    kind: "failover",
+    from: 1,
+    to: 2,
+    detail: { kind: "stopped" },
+    possibleLoss: null,
+    ...fields,
+  } as HistoryRecord;
+}
 
-  assertEquals(announcedBefore.map(({ notification, atMs }) => [atMs, notification.severity]), [[3, "problem"], [
-    4,
-    "warning",
-  ]]);
-  await assertWording(t, announcedBefore.map(({ notification }) => notification.text));
+Deno.test("the possible loss of an unfinished forced failover is announced with the next primary", async (t) => {
+  const history = [
+    failover({ epoch: 1, openedAtMs: 100 }),
+    failover({ epoch: 2, openedAtMs: null, possibleLoss: { kind: "forced" } }),
+    failover({ epoch: 3, openedAtMs: 300 }),
+    failover({ epoch: 4, openedAtMs: 400 }),
+  ];
+  const lastAnnouncedEpoch = 1;
+
+  const changes = primaryChangeNotifications(history, lastAnnouncedEpoch, String);
+
+  assertEquals(changes.map(({ atMs, notification }) => ({ atMs, severity: notification.severity })), [{
+    atMs: 300,
+    severity: "problem",
+  }, { atMs: 400, severity: "warning" }]);
+  await assertWording(t, changes.map(({ notification }) => notification.text));
 });
 
-Deno.test("the outbox refuses a former leader's message, is bounded, and moves to a new URL", () => {
-  let state = CONFIGURED;
+/** An outbox that was given one message too many. Their IDs count from "0". */
+function overfilledOutbox(): typeof EMPTY_OUTBOX {
+  let outbox = EMPTY_OUTBOX;
   for (let count = 0; count <= MAX_WAITING_MESSAGES; count++) {
-    state = applyToWebhook(state, { type: "add", count, message: began(`${count}`) });
+    outbox = applyToWebhook(outbox, { type: "add", count, message: message({ id: String(count) }) });
   }
+  return outbox;
+}
 
-  assertEquals([state.waiting.length, state.dropped, state.open.length], [MAX_WAITING_MESSAGES, 1, 1]);
-  assertEquals(applyToWebhook(state, { type: "add", count: 7, message: began("late") }), state);
+/** That outbox, after the delivery of its oldest message has failed. */
+function failingOutbox(): typeof EMPTY_OUTBOX {
+  return applyToWebhook(overfilledOutbox(), { type: "tried", id: "1", failure: "refused" });
+}
 
-  const failed = applyToWebhook(state, { type: "tried", id: "1", failure: "no" });
-  assertEquals(failed, { ...state, failure: "no" });
-  assertEquals(applyToWebhook(failed, { type: "set", target: TARGET, epoch: 9 }), state);
-  assertEquals(applyToWebhook(failed, { type: "tried", id: "1", failure: null }).waiting[0]?.id, "2");
-  assertEquals(applyToWebhook(failed, { type: "set", target: null, epoch: 9 }).waiting, []);
+Deno.test("a full outbox drops a message", () => {
+  const outbox = overfilledOutbox();
+
+  assertEquals(outbox.waiting.length, MAX_WAITING_MESSAGES);
+  assertEquals(outbox.dropped, 1);
 });
 
-Deno.test("webhookBody() escapes mentions, fits Discord's limit, and adds a card only for Teams", () => {
-  const message = began("1", `<!channel> @everyone ${"x".repeat(3000)}`);
-  const { text, content, type } = JSON.parse(webhookBody(message, "chat.example.com"));
-
-  assert(text === content && text.length <= 2000 && !/[<@]/.test(text) && type === undefined);
-
-  const { attachments } = JSON.parse(webhookBody(message, "a.westus.logic.azure.com"));
-  assertEquals(attachments[0].content.body[0].text, text);
+Deno.test("the outbox remembers a finding once, however often it was announced", () => {
+  assertEquals(overfilledOutbox().open.length, 1);
 });
 
-Deno.test("a damaged outbox file is ignored, and the log quotes none of it", async () => {
+Deno.test("the outbox ignores a message from a former leader, whose count is outdated", () => {
+  const before = overfilledOutbox();
+
+  const after = applyToWebhook(before, { type: "add", count: 7, message: message({ id: "late" }) });
+
+  assertEquals(after, before);
+});
+
+Deno.test("the outbox keeps a message whose delivery has failed", () => {
+  assertEquals(failingOutbox(), { ...overfilledOutbox(), failure: "refused" });
+});
+
+Deno.test("the outbox moves on to the next message after a delivery", () => {
+  const outbox = applyToWebhook(failingOutbox(), { type: "tried", id: "1", failure: null });
+
+  assertEquals(outbox.waiting[0]?.id, "2");
+});
+
+Deno.test("setting the webhook again clears only the failure", () => {
+  const outbox = applyToWebhook(failingOutbox(), { type: "set", target: TARGET, epoch: 9 });
+
+  assertEquals(outbox, overfilledOutbox());
+});
+
+Deno.test("removing the webhook empties the outbox", () => {
+  const outbox = applyToWebhook(failingOutbox(), { type: "set", target: null, epoch: 9 });
+
+  assertEquals(outbox.waiting, []);
+});
+
+const CHAT_HOST = "chat.example.com";
+const TEAMS_HOST = "a.westus.logic.azure.com";
+const LONG_MESSAGE_WITH_MENTIONS = message({ text: `<!channel> @everyone ${"x".repeat(3000)}` });
+
+Deno.test("webhookBody() has the text both in Slack's field and in Discord's", () => {
+  const body = JSON.parse(webhookBody(LONG_MESSAGE_WITH_MENTIONS, CHAT_HOST));
+
+  assertEquals(body.content, body.text);
+});
+
+Deno.test("webhookBody() escapes mentions", () => {
+  const body = JSON.parse(webhookBody(LONG_MESSAGE_WITH_MENTIONS, CHAT_HOST));
+
+  assertNotMatch(body.text, /[<@]/);
+});
+
+Deno.test("webhookBody() cuts the text to Discord's limit of 2000 characters", () => {
+  const body = JSON.parse(webhookBody(LONG_MESSAGE_WITH_MENTIONS, CHAT_HOST));
+
+  assert(body.text.length <= 2000);
+});
+
+Deno.test("webhookBody() wraps the text in a card only for Microsoft Teams", () => {
+  const forChat = JSON.parse(webhookBody(LONG_MESSAGE_WITH_MENTIONS, CHAT_HOST));
+  const forTeams = JSON.parse(webhookBody(LONG_MESSAGE_WITH_MENTIONS, TEAMS_HOST));
+
+  assertEquals(forChat.type, undefined);
+  assertEquals(forTeams.attachments[0].content.body[0].text, forChat.text);
+});
+
+/** Reads a node's own outbox from a file with this text. Also returns what was logged meanwhile. */
+async function readOutboxFile(text: string): Promise<{ outbox: unknown; log: string }> {
   let log = "";
   const writeSync = (bytes: Uint8Array): number => {
     log += new TextDecoder().decode(bytes);
@@ -215,13 +330,29 @@ Deno.test("a damaged outbox file is ignored, and the log quotes none of it", asy
   const output = { writeSync, write: (bytes: Uint8Array) => Promise.resolve(writeSync(bytes)) };
   const path = await Deno.makeTempFile();
   const logging = configureLogging({ level: "debug", format: "text", node: { id: 1, name: "n1" }, output });
+  let outbox;
   try {
-    await Deno.writeTextFile(path, '{"target":{"secret":"whsec_0123456789a2V5","url":?a2V5"}}');
-    assertEquals(await readLocalState(path), NO_WEBHOOK);
+    await Deno.writeTextFile(path, text);
+    outbox = await readLocalState(path);
   } finally {
     await logging.dispose();
     await Deno.remove(path);
   }
+  return { outbox, log };
+}
 
-  assert(log !== "" && !log.includes("a2V5"), log);
+/** The error of `JSON.parse()` would quote the text around the question mark. */
+const DAMAGED_OUTBOX = '{"target":{"secret":"whsec_0123456789a2V5","url":?a2V5"}}';
+
+Deno.test("a damaged outbox file is ignored", async () => {
+  const { outbox } = await readOutboxFile(DAMAGED_OUTBOX);
+
+  assertEquals(outbox, NO_WEBHOOK);
+});
+
+Deno.test("a damaged outbox file is logged without its content", async () => {
+  const { log } = await readOutboxFile(DAMAGED_OUTBOX);
+
+  assertNotEquals(log, "");
+  assertNotMatch(log, /a2V5/);
 });
