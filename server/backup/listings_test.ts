@@ -1,5 +1,9 @@
 // Checks that the number of listing requests does not grow with the size of an archive. S3 returns 1,000 names per
-// request, so listing all WAL objects would take 200 requests.
+// request, so listing all 200,000 WAL objects would take 200 requests.
+//
+// The archive covers the days 0 to 20. The backup of day N has the ID "N" and the name "dayN". It is a full backup on
+// the days 0, 7 and 14, and otherwise builds on that of the day before.
+
 import { assert, assertEquals } from "@std/assert";
 import {
   NO_ARCHIVE,
@@ -40,9 +44,11 @@ async function writeLargeArchive(store: ObjectStore): Promise<WalArchive> {
   });
   let writer = new WalWriter(archive);
   for (let number = 0; number < OBJECTS; number++) {
-    const [day, position] = [number / OBJECTS_PER_DAY, writer.positionIn(archive)];
+    const day = number / OBJECTS_PER_DAY;
+    const position = writer.positionIn(archive);
     if (FAILOVERS.includes(number)) {
       const head = { timeline: position.timeline + 1, beginLsn: position.lsn, beganAtMs: backupDay(day) };
+      // Each new primary claims the archive anew.
       const claim = { number: archive.claim.number + 1, nonce: "" };
       archive = { ...archive, position, claim, history: [...archive.history, head] };
       writer = new WalWriter(archive);
@@ -93,32 +99,33 @@ function encodedView(plain: ObjectStore, onListing: (requests: number) => void):
   };
 }
 
-Deno.test("with 200,000 WAL objects, a restore plan or a recovery needs at most 20 listing requests", async () => {
-  const plain = createMemoryStore();
-  const archive = await writeLargeArchive(storeOfArchive(plain, "a"));
-  const { local: { config, machine } } = await idleNode();
+/** Returns access to a repository, and a function that counts the listing requests made through it. */
+function countingAccess(
+  plain: ObjectStore,
+  settings: RepositoryAccess["settings"],
+): { access: RepositoryAccess; requests: () => number } {
   let requests = 0;
   const access: RepositoryAccess = {
     name: "memory",
-    settings: config.backup,
+    settings,
     raw: encodedView(plain, (count) => requests += count),
     retry: null,
+    // Everything runs in this process.
     workers: { storeFor: (own, _delegation) => own } as WorkerPool,
     [Symbol.dispose]: () => {},
   };
+  return { access, requests: () => requests };
+}
 
-  /** Asserts the limit for the requests since the last call. */
-  function assertFewRequests(what: string): void {
-    assert(requests <= MAX_REQUESTS, `${what} needed ${requests} listing requests`);
-    requests = 0;
-  }
+Deno.test("a large archive is read with few listing requests", async (t) => {
+  // The steps share the archive, which is slow to write, and do not change it.
+  const plain = createMemoryStore();
+  const archive = await writeLargeArchive(storeOfArchive(plain, "a"));
+  const { local: { config, machine } } = await idleNode();
 
-  // Each restore target, with the day of the backup that it must start from.
-  const cases: [RestoreTarget, day: number][] = [[{ kind: "latest" }, 20]];
-  for (const day of [0, 6, 7, 13, 14, 20]) {
-    cases.push([{ kind: "time", atMs: backupDay(day + 0.9) }, day], [{ kind: "name", name: `day${day}` }, day]);
-  }
-  for (const [to, day] of cases) {
+  async function assertCheapPlan(to: RestoreTarget, { backupOfDay }: { backupOfDay: number }): Promise<void> {
+    const { access, requests } = countingAccess(plain, config.backup);
+
     const { plan } = await findRestorePlan(access, KEYS, {
       to,
       archive: null,
@@ -126,19 +133,48 @@ Deno.test("with 200,000 WAL objects, a restore plan or a recovery needs at most 
       oldKeys: false,
       unverified: false,
     });
-    assertEquals([plan.backup.id, plan.chain.length], [String(day), day % 7 + 1]);
-    assertFewRequests(`Planning by ${to.kind} on day ${day}`);
+
+    assertEquals(plan.backup.id, String(backupOfDay));
+    assertEquals(plan.chain.length, backupOfDay % 7 + 1, "the backups since the last full one");
+    assert(requests() <= MAX_REQUESTS, `${requests()} requests`);
   }
 
-  // A node that survived a disaster asks how far the archive reaches. It may not know the newest WAL folder.
-  const cluster = { ...machine.get(CLUSTER), systemId: archive.systemId };
-  for (const folder of [archive.position.folder, ""]) {
-    const state = { ...NO_ARCHIVE, keys: KEYS, archive: { ...archive, position: { ...archive.position, folder } } };
-    const survivor = { get: (part: StatePart) => part === CLUSTER ? cluster : state } as NodeMachine;
+  /** Asks three times how far the archive reaches, as a node does that has survived the loss of its cluster. */
+  async function assertCheapReach({ knownWalFolder }: { knownWalFolder: string }): Promise<void> {
+    const { access, requests } = countingAccess(plain, config.backup);
+    const cluster = { ...machine.get(CLUSTER), systemId: archive.systemId };
+    const position = { ...archive.position, folder: knownWalFolder };
+    const backups = { ...NO_ARCHIVE, keys: KEYS, archive: { ...archive, position } };
+    const survivor = { get: (part: StatePart) => part === CLUSTER ? cluster : backups } as NodeMachine;
+
     for (let attempt = 0; attempt < 3; attempt++) {
       const { stretches, timeline } = await readReach(access, config, survivor);
-      assertEquals([stretches.at(-1)?.endLsn, timeline], [OBJECTS * OBJECT_BYTES, 3]);
+
+      assertEquals(stretches.at(-1)?.endLsn, OBJECTS * OBJECT_BYTES);
+      assertEquals(timeline, 3);
     }
-    assertFewRequests(`Three checks by ${folder ? "a current" : "an outdated"} survivor`);
+    assert(requests() <= MAX_REQUESTS, `${requests()} requests`);
   }
+
+  await t.step("to plan a restore of the latest state", () => assertCheapPlan({ kind: "latest" }, { backupOfDay: 20 }));
+
+  const firstAndLastDaysOfWeeks = [0, 6, 7, 13, 14, 20];
+  for (const day of firstAndLastDaysOfWeeks) {
+    await t.step(
+      `to plan a restore to a time late on day ${day}`,
+      () => assertCheapPlan({ kind: "time", atMs: backupDay(day + 0.9) }, { backupOfDay: day }),
+    );
+
+    await t.step(
+      `to plan a restore of the backup named day${day}`,
+      () => assertCheapPlan({ kind: "name", name: `day${day}` }, { backupOfDay: day }),
+    );
+  }
+
+  await t.step(
+    "to find its end, knowing the newest WAL folder",
+    () => assertCheapReach({ knownWalFolder: archive.position.folder }),
+  );
+
+  await t.step("to find its end, knowing no WAL folder", () => assertCheapReach({ knownWalFolder: "" }));
 });

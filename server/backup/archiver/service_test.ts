@@ -10,9 +10,19 @@ import { awaitFinalUpload, BackupService } from "./service.ts";
 
 /** The service's background loops, each of which has one timer while it runs. */
 const LOOP_COUNT = 3;
+/** How long a node that stops waits for its last WAL to be archived. */
+const FINAL_UPLOAD_TIMEOUT_MS = 5000;
 
-Deno.test("the backup service has timers only while there is something to archive", async () => {
-  const root = await Deno.makeTempDir();
+interface ServiceFixture {
+  /** Changes the replicated state, so that there is an archive_command to run, or nothing at all to archive. */
+  setArchiving(isOn: boolean): void;
+  /** Waits until the service has this many timers. */
+  assertTimers(count: number): Promise<void>;
+}
+
+/** Starts the backup service of a standby without PostgreSQL. Archiving is off at first. */
+async function startService(stack: AsyncDisposableStack): Promise<ServiceFixture> {
+  const root = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
   const { local: node, sql: { context: { ha } } } = await idleNode([
     `--node-data-dir=${root}`,
     `--postgresql-data-dir=${root}/data`,
@@ -31,40 +41,47 @@ Deno.test("the backup service has timers only while there is something to archiv
   const stateOf = node.state.bind(node);
   Object.assign(node, { state: (part: StatePart) => part === ARCHIVE_PART ? state : stateOf(part) });
 
-  const standby = { role: "standby", epoch: 1 };
   const { servingInstance } = BackupMember.prototype;
-  Object.assign(BackupMember.prototype, { servingInstance: () => Promise.resolve(standby) });
-  const instance = { data: { socketDir: root } };
-  const service = new BackupService(
-    ha,
-    { instance } as unknown as LocalPostgres,
-    () => ({ revision: 0, count: 0, commands: [] }),
-  );
+  Object.assign(BackupMember.prototype, { servingInstance: () => Promise.resolve({ role: "standby", epoch: 1 }) });
+  stack.defer(() => void Object.assign(BackupMember.prototype, { servingInstance }));
 
-  /** Sets the progress of archive_command (null if there is none), and waits for `count` timers. */
-  const assertTimersAfter = async (command: CommandProgress | null, count: number): Promise<void> => {
-    state = { ...NO_ARCHIVE, command };
-    notifyChange();
-    const limits = { clock: systemClock(), everyMs: 1, timeoutMs: 10_000 };
-    await pollUntil(() => clock.timers() === count || null, limits);
-    assertEquals(clock.timers(), count);
+  const postgres = { instance: { data: { socketDir: root } } } as unknown as LocalPostgres;
+  const exportNoKeys = () => ({ revision: 0, count: 0, commands: [] });
+  stack.use(new BackupService(ha, postgres, exportNoKeys));
+
+  return {
+    setArchiving(isOn): void {
+      const progress: CommandProgress = { systemId: "7", timeline: 1, lsn: 0 };
+      state = { ...NO_ARCHIVE, command: isOn ? progress : null };
+      notifyChange();
+    },
+    async assertTimers(count): Promise<void> {
+      await pollUntil(() => clock.timers() === count || null, { clock: systemClock(), everyMs: 1, timeoutMs: 10_000 });
+      assertEquals(clock.timers(), count);
+    },
   };
+}
 
-  try {
-    await assertTimersAfter({ systemId: "7", timeline: 1, lsn: 0 }, LOOP_COUNT);
-    await assertTimersAfter(null, 0);
-    await assertTimersAfter({ systemId: "7", timeline: 1, lsn: 0 }, LOOP_COUNT);
-  } finally {
-    await service[Symbol.asyncDispose]();
-    Object.assign(BackupMember.prototype, { servingInstance });
-    await Deno.remove(root, { recursive: true });
-  }
+Deno.test("the backup service has timers only while there is something to archive", async () => {
+  await using stack = new AsyncDisposableStack();
+  const service = await startService(stack);
+
+  service.setArchiving(true);
+  await service.assertTimers(LOOP_COUNT);
+
+  service.setArchiving(false);
+  await service.assertTimers(0);
+
+  service.setArchiving(true);
+  await service.assertTimers(LOOP_COUNT);
 });
 
-Deno.test("awaitFinalUpload() times out with an error that names both reading and uploading", async () => {
+Deno.test("awaitFinalUpload() times out if the upload never ends", async () => {
   const clock = manualClock();
-  const waiting = awaitFinalUpload(new Promise(() => {}), clock);
+  const endlessUpload = new Promise<never>(() => {});
+  const waiting = awaitFinalUpload(endlessUpload, clock);
 
-  clock.pass(5000);
+  clock.pass(FINAL_UPLOAD_TIMEOUT_MS);
+
   await assertRejects(() => waiting, Error, "reading and uploading the WAL took more than");
 });

@@ -1,4 +1,5 @@
 // The backlog is the WAL that a node keeps because it has not been archived yet.
+
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
@@ -15,19 +16,28 @@ import { WalBacklog } from "./backlog.ts";
 const SEGMENT_BYTES = 4096;
 /** What a WAL file counts as on the disk, so that changes of the real free space do not affect the result. */
 const HUGE_BYTES = 2 ** 50;
+const SYSTEM_ID = "7";
+const TIMELINE = 2;
 const STANDBY: ServingInstance = {
   role: "standby",
   epoch: 2,
-  systemId: "7",
+  systemId: SYSTEM_ID,
   segmentBytes: SEGMENT_BYTES,
-  history: [{ timeline: 2, beginLsn: 0 }],
+  history: [{ timeline: TIMELINE, beginLsn: 0 }],
 };
 
-/** The backlog of a standby with four segments, of which the first is archived. */
+function segmentName(number: number): string {
+  return walSegmentName(TIMELINE, number, SEGMENT_BYTES);
+}
+
+/**
+ * The backlog of a standby with the WAL segments 0 to 3. Segment 0 is archived, and segment 3 is still being written.
+ * `listSaved()` lists the files that were copied out of the data directory.
+ */
 async function createBacklog(
   stack: AsyncDisposableStack,
   flags: string[] = [],
-): Promise<{ backlog: WalBacklog; root: string; dataDir: string; names: string[] }> {
+): Promise<{ backlog: WalBacklog; dataDir: string; listSaved: () => Promise<string[]> }> {
   const root = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
   const dataDir = join(root, "data");
   const { local, sql } = await idleNode([`--postgresql-data-dir=${dataDir}`, ...flags]);
@@ -42,42 +52,54 @@ async function createBacklog(
   const member = Object.assign(new BackupMember(sql.context.ha, { instance: { data } } as LocalPostgres), {
     state: () => ({
       ...NO_ARCHIVE,
-      archive: sampleArchive({ position: { timeline: 2, folder: "", lsn: SEGMENT_BYTES + 8, atMs: 1 } }),
+      archive: sampleArchive({ position: { timeline: TIMELINE, folder: "", lsn: SEGMENT_BYTES + 8, atMs: 1 } }),
     }),
     walEnd: () => Promise.resolve(3 * SEGMENT_BYTES + 8),
     query: () => Promise.resolve([]),
   });
 
-  const names = [0, 1, 2, 3].map((segment) => walSegmentName(2, segment, SEGMENT_BYTES));
   await Deno.mkdir(member.walPath(), { recursive: true });
-  for (const name of names) await Deno.writeFile(member.walPath(name), new Uint8Array(SEGMENT_BYTES));
+  for (const name of [0, 1, 2, 3].map(segmentName)) {
+    await Deno.writeFile(member.walPath(name), new Uint8Array(SEGMENT_BYTES));
+  }
 
   const backlog = new WalBacklog(member);
   await backlog.reconcile(STANDBY);
-  return { backlog, root, dataDir, names };
+  return { backlog, dataDir, listSaved: async () => (await listNames(join(root, BACKLOG_DIRECTORY))).sort() };
 }
 
-Deno.test("the backlog is limited to half of the available space, unless max_backlog is set (R41)", async () => {
+Deno.test("the backlog is limited to half of the space that WAL uses or could use (R41)", async () => {
   await using stack = new AsyncDisposableStack();
+
   const { backlog } = await createBacklog(stack);
+
   assertEquals(Math.round(backlog.limitBytes / HUGE_BYTES), 2, "half of the four WAL files");
   assert(backlog.limitBytes > 2 * HUGE_BYTES, "the free space counts too");
-
-  const configured = await createBacklog(stack, ["--backup-max-backlog=64MB"]);
-  assertEquals(configured.backlog.limitBytes, 64 * 1024 ** 2);
 });
 
-Deno.test("saveBeforeClone() saves unarchived segments, unless pg_rewind may have changed them", async () => {
-  for (const isRewinding of [false, true]) {
-    await using stack = new AsyncDisposableStack();
-    const { backlog, root, dataDir, names } = await createBacklog(stack);
-    if (isRewinding) await Deno.writeTextFile(rewindMarker(dataDir), "");
+Deno.test("the backlog is limited to max_backlog if that is set", async () => {
+  await using stack = new AsyncDisposableStack();
 
-    await backlog.saveBeforeClone();
+  const { backlog } = await createBacklog(stack, ["--backup-max-backlog=64MB"]);
 
-    const saved = await listNames(join(root, BACKLOG_DIRECTORY));
-    // The first segment is archived, and the last is incomplete. Saved files are prefixed with the system ID.
-    const unarchived = names.slice(1, 3).map((name) => `7-${name}`);
-    assertEquals(saved.sort(), isRewinding ? [] : unarchived);
-  }
+  assertEquals(backlog.limitBytes, 64 * 1024 ** 2);
+});
+
+Deno.test("saveBeforeClone() saves the complete segments that are not archived", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { backlog, listSaved } = await createBacklog(stack);
+
+  await backlog.saveBeforeClone();
+
+  assertEquals(await listSaved(), [`${SYSTEM_ID}-${segmentName(1)}`, `${SYSTEM_ID}-${segmentName(2)}`]);
+});
+
+Deno.test("saveBeforeClone() saves nothing if pg_rewind may have changed the segments", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { backlog, dataDir, listSaved } = await createBacklog(stack);
+  await Deno.writeTextFile(rewindMarker(dataDir), "");
+
+  await backlog.saveBeforeClone();
+
+  assertEquals(await listSaved(), []);
 });

@@ -1,6 +1,9 @@
-// The repository records the cluster's configuration and tokens over time, so that a restore gets those of its target
-// time. Here, versions 1 to 3 date from 100, 200 and 300 ms, and a token exists from 120 to 400 ms.
-import { assert, assertEquals } from "@std/assert";
+// The backup repository records the cluster's configuration and API tokens over time, so that a restore gets those of
+// its target time. Each record is stored twice. A restore tells the user what it did in notes.
+//
+// Here, the configurations 1 to 3 date from 100, 200 and 300 ms, and a token exists from 120 to 400 ms.
+
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { ArchiveDamage, type Bytes, type ObjectStore } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
@@ -14,8 +17,12 @@ const assertWording = wordingOf(import.meta.url);
 
 const SETTINGS = { synchronousMode: "quorum", maximumLagBytes: 1, failoverTimeoutMs: 1, kvQuotaBytes: 1 } as const;
 const TRUST_RULE = { name: "open", rule: "host all all all trust" };
+/** The target time of a restore of the latest state. */
+const LATEST = Infinity;
+const TIMES_OF_EVERY_STATE = [110, 150, 250, 350, LATEST];
+const DAMAGED = new Uint8Array();
 
-/** A store on top of `objects`, in which an empty object counts as damaged. */
+/** A store on top of `objects`, in which `DAMAGED` fails to be read. */
 function memoryStore(objects: Map<string, Bytes>): ObjectStore {
   return {
     create(key, bytes): Promise<"created" | "exists"> {
@@ -24,7 +31,7 @@ function memoryStore(objects: Map<string, Bytes>): ObjectStore {
       return Promise.resolve("created");
     },
     read: (key) =>
-      objects.get(key)?.length === 0
+      objects.get(key) === DAMAGED
         ? Promise.reject(new ArchiveDamage(`${key} is damaged`))
         : Promise.resolve(objects.get(key) ?? null),
     list: (folder) => Promise.resolve([...objects.keys()].map((key) => key.slice(folder.length + 1)).sort()),
@@ -32,7 +39,7 @@ function memoryStore(objects: Map<string, Bytes>): ObjectStore {
   };
 }
 
-function version(version: number, values: Partial<ConfigVersion>): ConfigVersion {
+function config(version: number, values: Partial<ConfigVersion>): ConfigVersion {
   return {
     version,
     atMs: 100 * version,
@@ -46,17 +53,21 @@ function version(version: number, values: Partial<ConfigVersion>): ConfigVersion
 }
 
 const CONFIGS = [
-  version(1, { hba: [TRUST_RULE], parameters: { archive_command: "send --password=x" } }),
-  version(2, { cluster: { ...SETTINGS, synchronousMode: "strict" } }),
-  version(3, { parameters: { work_mem: "7MB" } }),
+  config(1, { hba: [TRUST_RULE], parameters: { archive_command: "send --password=x" } }),
+  config(2, { cluster: { ...SETTINGS, synchronousMode: "strict" } }),
+  config(3, { parameters: { work_mem: "7MB" } }),
 ];
 const TOKEN: NamedToken = { name: "ci", right: "read", prefix: "", hash: "1", createdAtMs: 120, expiresAtMs: null };
+const TOKEN_REVOKED_AT_MS = 400;
 
 /** Writes the records for the cluster's state at `nowMs`. The oldest backup is from `neededFromMs`. */
-function updateRecords(objects: Map<string, Bytes>, nowMs: number, neededFromMs = 0): Promise<void> {
+function updateRecords(
+  objects: Map<string, Bytes>,
+  { nowMs, neededFromMs = 0 }: { nowMs: number; neededFromMs?: number },
+): Promise<void> {
   const state = {
     configs: CONFIGS.filter(({ atMs }) => atMs <= nowMs),
-    tokens: nowMs >= TOKEN.createdAtMs && nowMs < 400 ? [TOKEN] : [],
+    tokens: nowMs >= TOKEN.createdAtMs && nowMs < TOKEN_REVOKED_AT_MS ? [TOKEN] : [],
     encrypts: false,
   };
   return updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs, nowMs });
@@ -65,7 +76,7 @@ function updateRecords(objects: Map<string, Bytes>, nowMs: number, neededFromMs 
 /** Returns all records. The repository is unreachable while the token and the versions 2 and 3 are created. */
 async function recordHistory(): Promise<Map<string, Bytes>> {
   const objects = new Map<string, Bytes>();
-  for (const nowMs of [110, 350, 400]) await updateRecords(objects, nowMs);
+  for (const nowMs of [110, 350, 400]) await updateRecords(objects, { nowMs });
   return objects;
 }
 
@@ -74,32 +85,55 @@ async function restoredAt(objects: Map<string, Bytes>, atMs: number, flags: stri
   ReturnType<typeof restoredClusterOf>
 > {
   const past = await readClusterPast(memoryStore(objects), atMs);
+  // The settings of the node on which the restore runs.
   const local = { parameters: { work_mem: "1MB" }, hba: [TRUST_RULE], cluster: SETTINGS };
   return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, local, encrypts: false, backupTexts: {}, flags });
 }
 
-Deno.test("a restored cluster gets the pg_hba rules, synchronous mode and tokens of its target time", async (t) => {
-  const objects = await recordHistory();
-  const cases = [
-    { atMs: 110, rules: 1, mode: "quorum", tokens: 0 },
-    { atMs: 150, rules: 1, mode: "quorum", tokens: 1 },
-    { atMs: 250, rules: 0, mode: "strict", tokens: 1 },
-    { atMs: Infinity, rules: 0, mode: "quorum", tokens: 0 },
-  ];
+const RESTORES = [
+  {
+    name: "before the token existed has no token",
+    atMs: 110,
+    expected: { hba: [TRUST_RULE], mode: "quorum", tokenCount: 0 },
+  },
+  {
+    name: "after the token was created has it",
+    atMs: 150,
+    expected: { hba: [TRUST_RULE], mode: "quorum", tokenCount: 1 },
+  },
+  {
+    name: "of configuration 2 has that configuration",
+    atMs: 250,
+    expected: { hba: [], mode: "strict", tokenCount: 1 },
+  },
+  {
+    name: "after the token was revoked has no token",
+    atMs: LATEST,
+    expected: { hba: [], mode: "quorum", tokenCount: 0 },
+  },
+];
 
-  for (const { atMs, rules, mode, tokens } of cases) {
+for (const { name, atMs, expected } of RESTORES) {
+  Deno.test(`a cluster restored to a time ${name}`, async (t) => {
+    const objects = await recordHistory();
+
     const { cluster, notes } = await restoredAt(objects, atMs);
-    assertEquals([cluster.hba.length, cluster.cluster.synchronousMode, cluster.tokens.length], [rules, mode, tokens]);
+
+    assertEquals(cluster.hba, expected.hba);
+    assertEquals(cluster.cluster.synchronousMode, expected.mode);
+    assertEquals(cluster.tokens.length, expected.tokenCount);
     await assertWording(t, { restoredAt: String(atMs), notes: notes.map(formatNote) });
-  }
-});
+  });
+}
 
 Deno.test("flags override the recorded settings of a restored cluster", async () => {
   const objects = await recordHistory();
 
   const { cluster } = await restoredAt(objects, 350, ["postgresql.parameters.work_mem", "postgresql.hba.open"]);
 
-  assertEquals([cluster.parameters, cluster.hba], [{ archive_mode: "off", work_mem: "1MB" }, [TRUST_RULE]]);
+  // A restored cluster must not write to the archive of its original, so archive_mode is off.
+  assertEquals(cluster.parameters, { archive_mode: "off", work_mem: "1MB" });
+  assertEquals(cluster.hba, [TRUST_RULE]);
 });
 
 Deno.test("unencrypted records do not contain the password of an archive_command", async () => {
@@ -111,50 +145,84 @@ Deno.test("unencrypted records do not contain the password of an archive_command
 Deno.test("a restored cluster does not inherit router.public_host, and a note says so", async () => {
   const objects = new Map<string, Bytes>();
   const shared = { "router.public_host": "db.example.com", "router.max_lag": "1MB" };
-  const state = { configs: [version(1, { cluster: { ...SETTINGS, shared } })], tokens: [], encrypts: false };
+  const state = { configs: [config(1, { cluster: { ...SETTINGS, shared } })], tokens: [], encrypts: false };
   await updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs: 0, nowMs: 110 });
 
-  const { cluster, notes } = await restoredAt(objects, Infinity);
+  const { cluster, notes } = await restoredAt(objects, LATEST);
+
   assertEquals(cluster.cluster.shared, { "router.max_lag": "1MB" });
-  assert(notes.map(formatNote).join().includes("router.public_host=db.example.com"));
+  assertStringIncludes(notes.map(formatNote).join(), "router.public_host=db.example.com");
 });
 
-Deno.test("a single lost or damaged record does not affect a restore, and a lost one is rewritten", async () => {
-  const intact = await recordHistory();
-  for (const key of intact.keys()) {
-    const [lost, damaged] = [new Map(intact), new Map([...intact, [key, new Uint8Array()]])];
-    lost.delete(key);
+function without(objects: Map<string, Bytes>, keys: string[]): Map<string, Bytes> {
+  return new Map([...objects].filter(([key]) => !keys.includes(key)));
+}
 
-    for (const atMs of [110, 150, 250, 350, Infinity]) {
-      for (const objects of [lost, damaged]) {
-        assertEquals(await restoredAt(objects, atMs), await restoredAt(intact, atMs));
+function withDamaged(objects: Map<string, Bytes>, keys: string[]): Map<string, Bytes> {
+  return new Map([...objects].map(([key, bytes]) => [key, keys.includes(key) ? DAMAGED : bytes]));
+}
+
+/** The keys of both copies of the record of configuration 2, which contain its time. */
+function keysOfConfig2(objects: Map<string, Bytes>): string[] {
+  return [...objects.keys()].filter((key) => key.includes("-200."));
+}
+
+async function notesAt(objects: Map<string, Bytes>, atMs: number): Promise<string> {
+  const { notes } = await restoredAt(objects, atMs);
+  return notes.map(formatNote).join("\n");
+}
+
+for (const [harm, harmed] of Object.entries({ lost: without, damaged: withDamaged })) {
+  Deno.test(`a restore is not affected by any single ${harm} copy of a record`, async () => {
+    const intact = await recordHistory();
+
+    for (const key of intact.keys()) {
+      for (const atMs of TIMES_OF_EVERY_STATE) {
+        assertEquals(await restoredAt(harmed(intact, [key]), atMs), await restoredAt(intact, atMs), key);
       }
     }
+  });
 
-    await updateRecords(lost, 500);
-    assertEquals(lost, intact);
+  Deno.test(`a restore warns if both copies of a record are ${harm}`, async (t) => {
+    const intact = await recordHistory();
+
+    const notes = await notesAt(harmed(intact, keysOfConfig2(intact)), 250);
+
+    await assertWording(t, notes);
+  });
+}
+
+Deno.test("a restore warns if all records are lost", async (t) => {
+  await assertWording(t, await notesAt(new Map(), 250));
+});
+
+Deno.test("a lost copy of a record is rewritten", async () => {
+  const intact = await recordHistory();
+  for (const key of intact.keys()) {
+    const objects = without(intact, [key]);
+
+    await updateRecords(objects, { nowMs: 500 });
+
+    assertEquals(objects, intact);
   }
 });
 
-Deno.test("a restore warns if both copies of a record are lost or damaged", async (t) => {
-  for (const harm of ["lose one", "damage one", "lose all"]) {
-    const objects = await recordHistory();
-    // "-200." selects both copies of the record from 200 ms.
-    for (const key of [...objects.keys()].filter((key) => harm === "lose all" || key.includes("-200."))) {
-      if (harm === "damage one") objects.set(key, new Uint8Array());
-      else objects.delete(key);
-    }
-
-    await assertWording(t, (await restoredAt(objects, 250)).notes.map(formatNote).join("\n"));
-  }
-});
-
-Deno.test("records expire with the backups, and unreadable ones are rewritten", async (t) => {
+Deno.test("records are removed once the oldest backup does not need them", async () => {
   const objects = await recordHistory();
 
-  await updateRecords(objects, 500, 250);
-  assertEquals([objects.size, (await restoredAt(objects, 250)).cluster.cluster.synchronousMode], [6, "strict"]);
-  for (const key of objects.keys()) objects.set(key, new Uint8Array());
-  await updateRecords(objects, 600, 250);
-  await assertWording(t, (await restoredAt(objects, Infinity)).notes.map(formatNote).join());
+  await updateRecords(objects, { nowMs: 500, neededFromMs: 250 });
+
+  assertEquals(objects.size, 2 * 3, "two copies of the record that applied at 250 ms, and of two later ones");
+  const { cluster } = await restoredAt(objects, 250);
+  assertEquals(cluster.cluster.synchronousMode, "strict");
+});
+
+Deno.test("the current state is recorded again if all records are damaged", async (t) => {
+  const intact = await recordHistory();
+  await updateRecords(intact, { nowMs: 500, neededFromMs: 250 });
+  const objects = withDamaged(intact, [...intact.keys()]);
+
+  await updateRecords(objects, { nowMs: 600, neededFromMs: 250 });
+
+  await assertWording(t, await notesAt(objects, LATEST));
 });

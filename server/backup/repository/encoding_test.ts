@@ -1,5 +1,7 @@
-// Tests how objects are compressed, encrypted and authenticated on their way to the repository.
-import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+// Tests how objects are compressed, encrypted and authenticated on their way to the backup repository. Objects are
+// always authenticated with a key, even if they are not encrypted.
+
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { messageOf } from "../../../base/mod.ts";
 import { type ObjectStore, readObject } from "../../../pg/backup/archive/mod.ts";
@@ -9,22 +11,23 @@ import { generateBackupKey } from "../key_files.ts";
 import { type ObjectEncoding, withEncoding } from "./encoding.ts";
 import { Envelopes, type Protection } from "./envelope.ts";
 
+type Bytes = Uint8Array<ArrayBuffer>;
+
+/** Objects are compressed in blocks of this size. */
 const BLOCK_BYTES = 512 * 1024;
 const KEY = generateBackupKey();
-const ENCODINGS = [false, true].flatMap((encrypts) =>
-  [false, true].map((compress) => ({ encrypts, ...encodingOf({ encrypts }), compress }))
-);
+const OTHER_KEY = generateBackupKey();
 const TEXT = new TextEncoder().encode("a row ".repeat(12));
+/** Half random and half zeros, across block boundaries, and not at the start of its buffer. */
+const HALF_RANDOM = randomObject(2 * BLOCK_BYTES + 2).fill(0, BLOCK_BYTES).subarray(1);
 
-function encodingOf(protection: Partial<Protection>): ObjectEncoding {
-  return {
-    compress: true,
-    envelopes: new Envelopes(() => ({ keys: [KEY], encrypts: false, waivers: null, ...protection })),
-  };
+/** By default, objects are compressed and authenticated with `KEY`, but not encrypted. */
+function encodingOf({ compress = true, ...protection }: Partial<Protection> & { compress?: boolean }): ObjectEncoding {
+  return { compress, envelopes: new Envelopes(() => ({ keys: [KEY], encrypts: false, waivers: null, ...protection })) };
 }
 
 /** A store that returns the last created object under any name. */
-function singleObjectStore(stored: Uint8Array<ArrayBuffer> | null = null): ObjectStore {
+function singleObjectStore(stored: Bytes | null = null): ObjectStore {
   return {
     create(_key, bytes): Promise<"created"> {
       stored = bytes;
@@ -36,68 +39,146 @@ function singleObjectStore(stored: Uint8Array<ArrayBuffer> | null = null): Objec
   };
 }
 
-Deno.test("an object round-trips, even if the compress setting has changed since", async () => {
-  // Half random and half zeros, across block boundaries, and not at the start of its buffer.
-  const mixed = randomObject(2 * BLOCK_BYTES + 2).fill(0, BLOCK_BYTES).subarray(1);
-  for (const { encrypts, envelopes, compress } of ENCODINGS) {
-    for (const content of [new Uint8Array(), TEXT, new Uint8Array(BLOCK_BYTES), mixed]) {
+/** Returns the bytes that reach the repository if `content` is stored under `name`. */
+async function encode(content: Bytes, encoding: ObjectEncoding, name = "a"): Promise<Bytes> {
+  const raw = singleObjectStore();
+  await withEncoding(raw, encoding).create(name, content);
+  return await readObject(raw, name);
+}
+
+/** Reads an object for which the repository returns `stored`. */
+function decode(stored: Bytes | null, encoding: ObjectEncoding, name = "a"): Promise<Bytes | null> {
+  return withEncoding(singleObjectStore(stored), encoding).read(name);
+}
+
+async function assertRejectedAsForged(stored: Bytes, encoding: ObjectEncoding): Promise<void> {
+  const error = await assertRejects(() => decode(stored, encoding));
+  assertMatch(messageOf(error), /^The object a .*forged/);
+}
+
+const MODES = {
+  "plain": { compress: false, encrypts: false },
+  "compressed": { compress: true, encrypts: false },
+  "encrypted": { compress: false, encrypts: true },
+  "compressed and encrypted": { compress: true, encrypts: true },
+};
+
+for (const [mode, { compress, encrypts }] of Object.entries(MODES)) {
+  const encoding = encodingOf({ compress, encrypts });
+
+  Deno.test(`an object round-trips, even if the compress setting has changed since (${mode})`, async () => {
+    for (const content of [new Uint8Array(), TEXT, new Uint8Array(BLOCK_BYTES), HALF_RANDOM]) {
+      const stored = await encode(content, encoding);
+
+      const read = await decode(stored, encodingOf({ compress: !compress, encrypts }));
+
+      assert(read !== null && Buffer.from(read).equals(content));
+    }
+  });
+
+  Deno.test(`a missing object reads as null (${mode})`, async () => {
+    assertEquals(await decode(null, encoding), null);
+  });
+
+  Deno.test(`the stored size of an object is reported (${mode})`, async () => {
+    for (const content of [new Uint8Array(), TEXT, new Uint8Array(BLOCK_BYTES), HALF_RANDOM]) {
       const raw = singleObjectStore();
-      const reader = withEncoding(raw, { envelopes, compress: !compress });
-      assertEquals(await reader.read("a"), null);
+      let reportedBytes = 0;
 
-      let size = 0;
-      await withEncoding(raw, { envelopes, compress }, (bytes) => size = bytes).create("a", content);
-      assertEquals(Buffer.compare(await readObject(reader, "a"), content), 0);
+      await withEncoding(raw, encoding, (bytes) => reportedBytes = bytes).create("a", content);
 
-      const stored = Buffer.from(await readObject(raw, "a"));
-      assertEquals(stored.length, size);
-      if (content === TEXT) assertEquals(stored.includes("a row"), !encrypts);
-      if (content === mixed) assertEquals(size < content.length, compress);
+      assertEquals(reportedBytes, (await readObject(raw, "a")).length);
     }
-  }
+  });
+
+  Deno.test(`an object's text is ${encrypts ? "hidden" : "visible"} in the repository (${mode})`, async () => {
+    const stored = await encode(TEXT, encoding);
+
+    const isHidden = !Buffer.from(stored).includes("a row");
+    assertEquals(isHidden, encrypts);
+  });
+
+  Deno.test(`an object ${compress ? "shrinks" : "does not shrink"} in the repository (${mode})`, async () => {
+    const stored = await encode(HALF_RANDOM, encoding);
+
+    const hasShrunk = stored.length < HALF_RANDOM.length;
+    assertEquals(hasShrunk, compress);
+  });
+
+  Deno.test(`a modified object is rejected (${mode})`, async () => {
+    const intact = await encode(TEXT, encoding);
+
+    for (const [offset, byte] of intact.entries()) {
+      await assertRejectedAsForged(intact.with(offset, byte ^ 0xff), encoding);
+    }
+    await assertRejectedAsForged(intact.with(0, (intact[0] ?? 0) ^ 1), encoding);
+    await assertRejectedAsForged(intact.map(() => 0), encoding);
+  });
+
+  Deno.test(`an object of another length is rejected (${mode})`, async () => {
+    const intact = await encode(TEXT, encoding);
+
+    for (const length of intact.keys()) await assertRejectedAsForged(intact.slice(0, length), encoding);
+    await assertRejectedAsForged(Uint8Array.of(...intact, 0), encoding);
+  });
+
+  Deno.test(`a renamed object is rejected (${mode})`, async () => {
+    const stored = await encode(TEXT, encoding, "a");
+
+    await assertRejects(() => decode(stored, encoding, "b"), Error, "b is corrupted");
+  });
+}
+
+// A reader's last key is its current one, and the others are retired. `waivers` are the flags of a restore. A running
+// node has none, so its errors suggest no flags.
+
+const NO_FLAGS = { oldKeys: false, unverified: false };
+const OLD_KEYS_FLAG = { ...NO_FLAGS, oldKeys: true };
+const UNVERIFIED_FLAG = { ...NO_FLAGS, unverified: true };
+const UNENCRYPTED = await encode(TEXT, encodingOf({ encrypts: false }));
+const ENCRYPTED = await encode(TEXT, encodingOf({ encrypts: true }));
+
+async function readError(stored: Bytes, reader: Partial<Protection>): Promise<string> {
+  return messageOf(await assertRejects(() => decode(stored, encodingOf(reader))));
+}
+
+Deno.test("an object with an unknown key is rejected", async () => {
+  assertMatch(
+    await readError(UNENCRYPTED, { keys: [OTHER_KEY] }),
+    /unknown key.*who has write access to the repository$/,
+  );
 });
 
-Deno.test("a modified, truncated, extended or renamed object is rejected", async () => {
-  for (const encoding of ENCODINGS) {
-    const raw = singleObjectStore();
-    await withEncoding(raw, encoding).create("a", TEXT);
-    const intact = await readObject(raw, "a");
-
-    const flippedOrTruncated = [...intact].flatMap((
-      byte,
-      offset,
-    ) => [intact.with(offset, byte ^ 0xff), intact.slice(0, offset)]);
-    const zeroed = intact.map(() => 0);
-    const firstBitFlipped = intact.with(0, (intact[0] ?? 0) ^ 1);
-    const extended = Uint8Array.of(...intact, 0);
-    for (const bytes of [...flippedOrTruncated, zeroed, firstBitFlipped, extended]) {
-      const error = await assertRejects(() => withEncoding(singleObjectStore(bytes), encoding).read("a"));
-      assertMatch(messageOf(error), /^The object a .*forged/);
-    }
-    await assertRejects(() => withEncoding(raw, encoding).read("b"), Error, "b is corrupted");
-  }
+Deno.test("--old-keys does not accept an unknown key", async () => {
+  assertMatch(await readError(UNENCRYPTED, { keys: [OTHER_KEY], waivers: OLD_KEYS_FLAG }), REPOSITORY.unknownKey);
 });
 
-Deno.test("only the current key authenticates an object, unless --old-keys or --unverified is given", async () => {
-  const other = generateBackupKey();
-  const none = { oldKeys: false, unverified: false };
-  const [oldKeys, unverified] = [{ ...none, oldKeys: true }, { ...none, unverified: true }];
+Deno.test("a restore without keys suggests --unverified", async () => {
+  assertMatch(await readError(UNENCRYPTED, { keys: [], waivers: NO_FLAGS }), /may be forged.*add --unverified/);
+});
 
-  // Each object is written with KEY. A reader's last key is its current one. "read" means success.
-  const cases: [name: string, encrypts: boolean, reader: ObjectEncoding, expected: RegExp][] = [
-    ["a", false, encodingOf({ keys: [other] }), /unknown key.*who has write access to the repository$/],
-    ["a", false, encodingOf({ keys: [], waivers: none }), /may be forged.*add --unverified/],
-    ["a", false, encodingOf({ keys: [other], waivers: oldKeys }), REPOSITORY.unknownKey],
-    ["a", false, encodingOf({ keys: [], waivers: unverified }), /^read$/],
-    ["a", true, encodingOf({ keys: [], waivers: unverified }), /cannot be read without that key/],
-    ["a", true, encodingOf({ keys: [KEY, other] }), /retired key.*forged it$/],
-    ["a", false, encodingOf({ keys: [KEY, other], waivers: unverified }), /add --old-keys/],
-    ["a", true, encodingOf({ keys: [KEY, other], waivers: oldKeys }), /^read$/],
-    ["a/history/1", true, encodingOf({ keys: [KEY, other] }), /^read$/],
-  ];
-  for (const [name, encrypts, reader, expected] of cases) {
-    const raw = singleObjectStore();
-    await withEncoding(raw, encodingOf({ encrypts })).create(name, TEXT);
-    assertMatch(await withEncoding(raw, reader).read(name).then(() => "read", messageOf), expected);
-  }
+Deno.test("--unverified reads an unencrypted object without its key", async () => {
+  assertEquals(await decode(UNENCRYPTED, encodingOf({ keys: [], waivers: UNVERIFIED_FLAG })), TEXT);
+});
+
+Deno.test("--unverified cannot read an encrypted object without its key", async () => {
+  assertMatch(await readError(ENCRYPTED, { keys: [], waivers: UNVERIFIED_FLAG }), /cannot be read without that key/);
+});
+
+Deno.test("an object with a retired key is rejected", async () => {
+  assertMatch(await readError(ENCRYPTED, { keys: [KEY, OTHER_KEY] }), /retired key.*forged it$/);
+});
+
+Deno.test("--unverified does not accept a retired key", async () => {
+  assertMatch(await readError(UNENCRYPTED, { keys: [KEY, OTHER_KEY], waivers: UNVERIFIED_FLAG }), /add --old-keys/);
+});
+
+Deno.test("--old-keys accepts a retired key", async () => {
+  assertEquals(await decode(ENCRYPTED, encodingOf({ keys: [KEY, OTHER_KEY], waivers: OLD_KEYS_FLAG })), TEXT);
+});
+
+Deno.test("a timeline's history is accepted with a retired key", async () => {
+  const stored = await encode(TEXT, encodingOf({ encrypts: true }), "a/history/1");
+
+  assertEquals(await decode(stored, encodingOf({ keys: [KEY, OTHER_KEY] }), "a/history/1"), TEXT);
 });

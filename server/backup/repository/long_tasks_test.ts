@@ -1,5 +1,7 @@
 // Tests long tasks (backups, audits and test restores) in a real worker process, which calls back into its parent.
-import { assert, assertEquals, assertRejects } from "@std/assert";
+// A backup is stored as numbered parts with the files' data, and then a manifest that lists the files.
+
+import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { type Clock, listNames, sendSignal } from "../../../base/mod.ts";
 import {
@@ -28,8 +30,10 @@ import { WorkerPool } from "./worker_pool.ts";
 
 const SETTINGS = { compress: true, workers: 1 } as NodeConfig["backup"];
 const ARCHIVE = sampleArchive();
+/** What pg_backup_stop() returns. */
 const BACKUP_END = { endLsn: 2, endedAtMs: 3, hasChangedDatabases: false, label: "label" };
 const MINUTE_MS = 60_000;
+const FIRST_PART = "00000000";
 
 interface WorkerFixture {
   readonly root: string;
@@ -37,12 +41,13 @@ interface WorkerFixture {
   readonly store: ObjectStore;
   /** Runs a task in a worker. It fails if this process touches the repository instead. */
   readonly run: RunLongTask;
-  /** Backs up a directory of two files as backup 1. The worker calls `stop` where it would call pg_backup_stop(). */
-  backUp(stop: () => Promise<typeof BACKUP_END>): Promise<{ readonly manifestDigest: string }>;
+  /** Backs up the files a and b as backup 1. The worker calls `atStop` back where it would call pg_backup_stop(). */
+  backUp(atStop?: () => unknown): Promise<{ readonly manifestDigest: string }>;
   cancel(reason: Error): void;
   rotateKey(): void;
   signalWorker(signal: Deno.Signal): void;
   workerEnded(): Promise<void>;
+  /** The bytes that the worker has reported as written. */
   storedBytes(): number;
 }
 
@@ -50,7 +55,9 @@ async function withWorker(test: (fixture: WorkerFixture) => Promise<void>, clock
   const root = await Deno.makeTempDir();
   await using stack = new AsyncDisposableStack();
   stack.defer(() => Deno.remove(root, { recursive: true }));
-  const [dataDir, pidFile] = [join(root, "data"), join(root, "pid")];
+  const dataDir = join(root, "data");
+  const pidFile = join(root, "pid");
+  // This file marks the directory as a repository.
   await Deno.writeTextFile(join(root, "pgraft-target.json"), "");
   await Deno.mkdir(dataDir);
   for (const name of ["a", "b"]) await Deno.writeTextFile(join(dataDir, name), name);
@@ -79,7 +86,13 @@ async function withWorker(test: (fixture: WorkerFixture) => Promise<void>, clock
     root,
     store: storeOfArchive(withEncoding(createDirectoryStore(root, signal), encoding), ARCHIVE.id),
     run,
-    backUp: (stop) => run("store_backup_files", { ...source, ...server, stop }),
+    backUp(atStop): ReturnType<WorkerFixture["backUp"]> {
+      const stop = async (): Promise<typeof BACKUP_END> => {
+        await atStop?.();
+        return BACKUP_END;
+      };
+      return run("store_backup_files", { ...source, ...server, stop });
+    },
     cancel: (reason) => cancellation.abort(reason),
     rotateKey: () => protection = { ...protection, keys: [...protection.keys, generateBackupKey()] },
     signalWorker: (name) => sendSignal(Number(Deno.readTextFileSync(pidFile)), name),
@@ -88,11 +101,18 @@ async function withWorker(test: (fixture: WorkerFixture) => Promise<void>, clock
   });
 }
 
-Deno.test("a worker stores a backup's files, and reports the bytes that it has written", () =>
-  withWorker(async ({ root, store, backUp, storedBytes }) => {
-    const { manifestDigest } = await backUp(() => Promise.resolve(BACKUP_END));
-    const { files, label } = await readManifest(store, { id: "1", manifestDigest });
-    assertEquals([files.map(({ path }) => path).sort(), label], [["a", "b"], "label"]);
+Deno.test("a worker stores a backup with its manifest", () =>
+  withWorker(async ({ store, backUp }) => {
+    const { manifestDigest } = await backUp();
+
+    const manifest = await readManifest(store, { id: "1", manifestDigest });
+    assertEquals(manifest.files.map(({ path }) => path).sort(), ["a", "b"]);
+    assertEquals(manifest.label, BACKUP_END.label);
+  }));
+
+Deno.test("a worker reports the bytes that it has written", () =>
+  withWorker(async ({ root, backUp, storedBytes }) => {
+    await backUp();
 
     const folder = join(root, "a/base/1");
     const sizes = (await listNames(folder)).map((name) => Deno.statSync(join(folder, name)).size);
@@ -102,96 +122,136 @@ Deno.test("a worker stores a backup's files, and reports the bytes that it has w
 
 Deno.test("a long task uses a key that was rotated while it ran", () =>
   withWorker(async ({ store, backUp, rotateKey }) => {
-    const { manifestDigest } = await backUp(() => {
-      rotateKey();
-      return Promise.resolve(BACKUP_END);
-    });
-    assertEquals((await readManifest(store, { id: "1", manifestDigest })).label, "label");
+    const { manifestDigest } = await backUp(rotateKey);
+
+    // This read would reject a manifest with the retired key.
+    const manifest = await readManifest(store, { id: "1", manifestDigest });
+    assertEquals(manifest.label, BACKUP_END.label);
   }));
 
-Deno.test("an error in a callback fails the task, and keeps its class", () =>
+Deno.test("a task fails with the error of its callback, including its class", () =>
   withWorker(async ({ backUp }) => {
-    await assertRejects(() => backUp(() => Promise.reject(new ArchiveDamage("Rotten"))), ArchiveDamage, "Rotten");
+    const fail = (): Promise<never> => Promise.reject(new ArchiveDamage("Rotten"));
+
+    await assertRejects(() => backUp(fail), ArchiveDamage, "Rotten");
   }));
 
-Deno.test("a cancelled backup stores no manifest, and fails with the reason", () =>
+Deno.test("a cancelled backup fails before it stores a manifest", () =>
   withWorker(async ({ store, backUp, cancel }) => {
-    const stop = (): Promise<typeof BACKUP_END> => {
-      cancel(new Error("The primary has changed"));
-      return Promise.resolve(BACKUP_END);
-    };
+    const backup = backUp(() => cancel(new Error("The primary has changed")));
 
-    await assertRejects(() => backUp(stop), Error, "The primary has changed");
-    assertEquals(await store.list("base/1"), ["00000000"]);
+    await assertRejects(() => backup, Error, "The primary has changed");
+    assertEquals(await store.list("base/1"), [FIRST_PART]);
   }));
 
 Deno.test("a task whose worker is killed fails only after its pending callbacks have returned", () =>
   withWorker(async ({ backUp, signalWorker, workerEnded }) => {
-    let hasCallEnded = false;
-    const stop = async (): Promise<typeof BACKUP_END> => {
+    let hasCallbackReturned = false;
+
+    const backup = backUp(async () => {
       signalWorker("SIGKILL");
       await workerEnded();
       // Give the task's promise a turn of the event loop in which to settle too early.
       await Deno.stat("/");
-      hasCallEnded = true;
-      return BACKUP_END;
-    };
+      hasCallbackReturned = true;
+    });
 
-    await assertRejects(() => backUp(stop), Error, "SIGKILL");
-    assert(hasCallEnded);
+    await assertRejects(() => backup, Error, "SIGKILL");
+    assert(hasCallbackReturned);
   }));
 
-Deno.test("a test restore whose worker is killed is inconclusive, and not evidence against the backups", () =>
+/** The context of a job that runs its task with `run`. The worker triggers `onBegin` by asking for the state. */
+function jobContext(run: RunLongTask, onBegin: () => void): JobContext {
+  const state = (): { archive: typeof ARCHIVE } => {
+    onBegin();
+    return { archive: ARCHIVE };
+  };
+  const repository = { archive: () => ({ run }), confirm: () => Promise.resolve() };
+  return {
+    member: { state },
+    archive: ARCHIVE,
+    repository,
+    signal: new AbortController().signal,
+  } as unknown as JobContext;
+}
+
+Deno.test("a test restore whose worker is killed does not count as evidence against the backups", () =>
   withWorker(async ({ run, signalWorker }) => {
-    // The worker asks for the state as soon as it has begun.
-    const state = (): { archive: typeof ARCHIVE } => {
-      signalWorker("SIGKILL");
-      return { archive: ARCHIVE };
-    };
-    const repository = { archive: () => ({ run }), confirm: () => Promise.resolve() };
-    const context = { member: { state }, archive: ARCHIVE, repository, signal: new AbortController().signal };
+    const context = jobContext(run, () => signalWorker("SIGKILL"));
     const task = { kind: "test", backup: null, isScheduled: true } as TestTask;
 
-    const error = await assertRejects(() => testRestore(context as unknown as JobContext, task), Error, "SIGKILL");
+    const error = await assertRejects(() => testRestore(context, task), Error, "SIGKILL");
 
     assert(!(error instanceof TestRestoreFailure));
   }));
 
-Deno.test("a long task may run for any time, but a worker that is frozen for three minutes is killed", async () => {
+Deno.test("a long task may take more than three minutes while its worker responds", async () => {
   const clock = manualClock();
-  await withWorker(async ({ run, backUp, signalWorker }) => {
-    // Each of the task's two callbacks takes two minutes.
+  await withWorker(async ({ run }) => {
+    // The task makes this callback twice.
     const currentArchive = (): Promise<typeof ARCHIVE> => {
       clock.pass(2 * MINUTE_MS);
       return Promise.resolve(ARCHIVE);
     };
-    assertEquals([await run("find_defects", { currentArchive }), clock.nowMs()], [[], 4 * MINUTE_MS]);
 
-    const stop = (): Promise<typeof BACKUP_END> => {
-      signalWorker("SIGSTOP");
-      clock.pass(3 * MINUTE_MS);
-      return Promise.resolve(BACKUP_END);
-    };
-    await assertRejects(() => backUp(stop), Error, "SIGKILL");
+    const defects = await run("find_defects", { currentArchive });
+
+    assertEquals(defects, []);
+    assertEquals(clock.nowMs(), 4 * MINUTE_MS);
   }, clock);
 });
 
-Deno.test("an audit in a worker repairs WAL with the bytes that its parent reads, and logs through the parent", () =>
-  withWorker(async ({ root, store, run }) => {
-    await createArchiveMetadata(store, ARCHIVE);
-    for (const backup of ARCHIVE.backups) await addSampleBackup(store, ARCHIVE, backup);
-    await Deno.writeTextFile(join(root, "a/base/0/stranger"), "");
-    const discard = (bytes: Uint8Array): number => bytes.length;
-    const output = { write: (bytes: Uint8Array) => Promise.resolve(discard(bytes)), writeSync: discard };
-    const logging = configureLogging({ level: "info", format: "text", node: { id: 1, name: "node1" }, output });
-    await using stack = new AsyncDisposableStack();
-    stack.defer(() => logging.dispose());
+Deno.test("a worker that is frozen for three minutes is killed", async () => {
+  const clock = manualClock();
+  await withWorker(async ({ backUp, signalWorker }) => {
+    const backup = backUp(() => {
+      signalWorker("SIGSTOP");
+      clock.pass(3 * MINUTE_MS);
+    });
 
-    const wal = new Uint8Array(ARCHIVE.position.lsn).fill(7);
-    const readWal = (): Promise<Bytes> => Promise.resolve(wal);
-    const result = await run("audit", { archive: ARCHIVE, readWal, depth: "full" });
-    assertEquals(result, { missing: [], reuploaded: [{ fromLsn: 0, toLsn: wal.length }] });
+    await assertRejects(() => backup, Error, "SIGKILL");
+  }, clock);
+});
+
+/** All WAL of the archive, as the parent reads it from pg_wal. */
+const WAL = new Uint8Array(ARCHIVE.position.lsn).fill(7);
+const FULL_AUDIT = { archive: ARCHIVE, readWal: (): Promise<Bytes> => Promise.resolve(WAL), depth: "full" } as const;
+
+async function addArchiveWithoutWal(store: ObjectStore): Promise<void> {
+  await createArchiveMetadata(store, ARCHIVE);
+  for (const backup of ARCHIVE.backups) await addSampleBackup(store, ARCHIVE, backup);
+}
+
+Deno.test("an audit in a worker repairs WAL with the bytes that its parent reads", () =>
+  withWorker(async ({ root, store, run }) => {
+    await addArchiveWithoutWal(store);
+
+    const result = await run("audit", FULL_AUDIT);
+
+    assertEquals(result, { missing: [], reuploaded: [{ fromLsn: 0, toLsn: WAL.length }] });
     const [key = ""] = await listWalKeys(join(root, "a"));
-    assertEquals(await store.read(key), wal);
-    assert(logging.recent().some(({ message }) => message.includes(REPOSITORY.foreignObject)));
+    assertEquals(await store.read(key), WAL);
+  }));
+
+/** Returns the messages that this process logs during an action, without printing them. */
+async function loggedDuring(action: () => Promise<unknown>): Promise<string> {
+  const discard = (bytes: Uint8Array): number => bytes.length;
+  const output = { write: (bytes: Uint8Array) => Promise.resolve(discard(bytes)), writeSync: discard };
+  const logging = configureLogging({ level: "info", format: "text", node: { id: 1, name: "node1" }, output });
+  try {
+    await action();
+    return logging.recent().map(({ message }) => message).join("\n");
+  } finally {
+    await logging.dispose();
+  }
+}
+
+Deno.test("a worker logs through its parent", () =>
+  withWorker(async ({ root, store, run }) => {
+    await addArchiveWithoutWal(store);
+    await Deno.writeTextFile(join(root, "a/base/0/stranger"), "");
+
+    const log = await loggedDuring(() => run("audit", FULL_AUDIT));
+
+    assertStringIncludes(log, REPOSITORY.foreignObject);
   }));

@@ -1,7 +1,9 @@
-// The monitor checks a node's access to the backup repository. The marker (pgraft-target.json) tells the repository
-// from an empty mount point.
-import { assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { listNames, readTextFileIfExists } from "../../../base/mod.ts";
+// The monitor checks a node's access to the backup repository, and reports problems to the cluster. A marker file tells
+// the repository from an empty mount point. Here, the repository is a directory, and the cluster's archive in it is
+// "a".
+
+import { assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
+import { listNames, pathExists } from "../../../base/mod.ts";
 import {
   applyArchiveCommand,
   type ArchiveCommand,
@@ -25,14 +27,22 @@ import { BackupMember } from "../member.ts";
 import { RepositoryMonitor } from "./monitor.ts";
 import { accessRepository, createRepositoryMarker } from "./repository.ts";
 
+const MARKER = "pgraft-target.json";
+/** The folder in which objects are written before they get their names. */
+const DRAFTS = ".drafts";
 const NOT_MOUNTED = "mount it";
-
 const KEYS = [generateBackupKey()];
 
-/** Runs a test with the monitor of a newly started node, whose archive is in a directory. */
-async function withArchive(
-  run: (monitor: RepositoryMonitor, archive: WalArchive, problems: () => string) => Promise<void>,
-): Promise<void> {
+interface Fixture {
+  readonly root: string;
+  readonly monitor: RepositoryMonitor;
+  readonly archive: WalArchive;
+  /** The problems that the cluster knows of, as one text. */
+  problems(): string;
+}
+
+/** Runs a test with the monitor of a newly started node, and a repository that has only its marker. */
+async function withMonitor(run: (fixture: Fixture) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
   try {
     const { local, sql } = await idleNode([`--backup-repository=${root}`, "--cluster-name=shop"]);
@@ -41,6 +51,7 @@ async function withArchive(
     const archive = sampleArchive({ target: root, marker: (await openAsWriter(root, KEYS)).marker });
     let state: ArchiveState = { ...NO_ARCHIVE, keys: KEYS, archive };
     const ha = Object.assign(sql.context.ha, { confirm: () => Promise.resolve() });
+    // Commands are applied at once, in place of Raft.
     const member = Object.assign(new BackupMember(ha, {} as LocalPostgres), {
       state: () => state,
       propose(command: ArchiveCommand): Promise<void> {
@@ -48,87 +59,135 @@ async function withArchive(
         return Promise.resolve();
       },
     });
-    await run(
-      new RepositoryMonitor(member),
-      archive,
-      () => repositoryProblems(state, [local.id], (id) => `node ${id}`).join(),
-    );
+    const problems = (): string => repositoryProblems(state, [local.id], (id) => `node ${id}`).join();
+    await run({ root, monitor: new RepositoryMonitor(member), archive, problems });
   } finally {
     await Deno.remove(root, { recursive: true });
   }
 }
 
-Deno.test("a lost marker is rewritten only if an authentic object of the archive exists", async () => {
-  const cases: [keyOf: (id: string) => string, isGenuine: boolean][] = [
-    [(id) => `${ARCHIVES_FOLDER}/${id}`, true],
-    [(id) => `${id}/history/00000002`, true],
-    [(id) => `${id}/catalog/1`, true],
-    [(id) => `${id}/catalog/1`, false],
-  ];
-  for (const [keyOf, isGenuine] of cases) {
-    await withArchive(async (monitor, { id, target, marker }, problems) => {
-      const writer = await openAsWriter(target, isGenuine ? KEYS : [generateBackupKey()]);
-      await createJsonObject(writer.store, keyOf(id), {});
-      await Deno.remove(`${target}/pgraft-target.json`);
+const OBJECTS_OF_ARCHIVE = {
+  "identity": `${ARCHIVES_FOLDER}/a`,
+  "timeline history": "a/history/00000002",
+  "catalog": "a/catalog/1",
+};
+
+for (const [name, key] of Object.entries(OBJECTS_OF_ARCHIVE)) {
+  Deno.test(`a lost marker is rewritten if the archive's ${name} is there`, () =>
+    withMonitor(async ({ root, monitor, archive, problems }) => {
+      const { store } = await openAsWriter(root, KEYS);
+      await createJsonObject(store, key, {});
+      await Deno.remove(`${root}/${MARKER}`);
 
       await monitor.run();
 
-      assertMatch(problems(), isGenuine ? /^$/ : REPOSITORY.markerLost);
-      const markerText = await readTextFileIfExists(`${target}/pgraft-target.json`);
-      assertEquals(markerText?.includes(marker) ?? false, isGenuine);
-    });
-  }
-});
+      assertEquals(problems(), "");
+      assertStringIncludes(await Deno.readTextFile(`${root}/${MARKER}`), archive.marker);
+    }));
+}
 
-Deno.test("a copy of the repository is readable, but is not used for the archive until the move is committed", () =>
-  withArchive(async (monitor, archive) => {
+Deno.test("a lost marker is not rewritten for an object with a foreign key", () =>
+  withMonitor(async ({ root, monitor, problems }) => {
+    const forger = await openAsWriter(root, [generateBackupKey()]);
+    await createJsonObject(forger.store, "a/catalog/1", {});
+    await Deno.remove(`${root}/${MARKER}`);
+
+    await monitor.run();
+
+    assertMatch(problems(), REPOSITORY.markerLost);
+    assertEquals(await pathExists(`${root}/${MARKER}`), false);
+  }));
+
+Deno.test("the repository is no copy if it is where the cluster has its archive", () =>
+  withMonitor(async ({ monitor, archive }) => {
     await monitor.run();
 
     assertEquals(monitor.copyOf(archive), null);
-    for (const elsewhere of [{ ...archive, target: "/old" }, { ...archive, endpoint: "https://old.example" }]) {
-      assertEquals(monitor.copyOf(elsewhere)?.location.target, archive.target);
-      await assertRejects(() => monitor.require(elsewhere), Error, "has not been moved");
-      await monitor.requireAnyLocation(elsewhere);
-    }
   }));
 
-Deno.test("an unwritable repository is reported, and objects can still be removed from it", () =>
-  withArchive(async (monitor, archive, problems) => {
-    const { store } = await openAsWriter(archive.target, KEYS);
-    await createJsonObject(store, "old/part", {});
+// The node's repository is a copy if it has the archive's marker, while the cluster has the archive somewhere else.
+const OTHER_LOCATIONS = { path: { target: "/old" }, endpoint: { endpoint: "https://old.example" } };
 
-    // No draft can be written from now on, not even by root.
-    await Deno.remove(`${archive.target}/.drafts`);
-    await Deno.writeTextFile(`${archive.target}/.drafts`, "");
+for (const [name, location] of Object.entries(OTHER_LOCATIONS)) {
+  Deno.test(`a copy of a repository with another ${name} is only readable until the archive is moved`, () =>
+    withMonitor(async ({ root, monitor, archive }) => {
+      const archiveElsewhere = { ...archive, ...location };
+
+      await monitor.run();
+
+      assertEquals(monitor.copyOf(archiveElsewhere)?.location.target, root);
+      await assertRejects(() => monitor.require(archiveElsewhere), Error, "has not been moved");
+      await monitor.requireAnyLocation(archiveElsewhere);
+    }));
+}
+
+/** Makes the creation of objects fail, even for root. */
+async function makeUnwritable(root: string): Promise<void> {
+  await Deno.remove(`${root}/${DRAFTS}`);
+  await Deno.writeTextFile(`${root}/${DRAFTS}`, "");
+}
+
+Deno.test("an unwritable repository is reported", () =>
+  withMonitor(async ({ root, monitor, problems }) => {
+    await makeUnwritable(root);
 
     await monitor.run();
-    assertMatch(problems(), /Could not use the (?:bucket|directory)/);
 
-    const target = await monitor.require(archive);
-    await assertRejects(() => createJsonObject(target.store, "old/other", {}));
-    await target.store.remove("old/part");
-    assertEquals(await store.list("old"), []);
+    assertMatch(problems(), /Could not use the (?:bucket|directory)/);
   }));
 
-Deno.test("nothing is written to a repository directory that has just been unmounted", () =>
-  withArchive(async (monitor, archive, problems) => {
-    const { id, target } = archive;
-    const store = (await openAsWriter(target, KEYS)).archive(id);
+Deno.test("objects can still be removed from an unwritable repository", () =>
+  withMonitor(async ({ root, monitor, archive }) => {
+    const writer = await openAsWriter(root, KEYS);
+    await createJsonObject(writer.store, "old/part", {});
+    await makeUnwritable(root);
+    await monitor.run();
+    const { store } = await monitor.require(archive);
+    await assertRejects(() => createJsonObject(store, "old/other", {}));
+
+    await store.remove("old/part");
+
+    assertEquals(await writer.store.list("old"), []);
+  }));
+
+/** An unmounted file system leaves an empty directory. */
+async function unmount(root: string): Promise<void> {
+  for (const name of await listNames(root)) await Deno.remove(`${root}/${name}`, { recursive: true });
+}
+
+async function assertHasNoObjects(root: string): Promise<void> {
+  assertEquals((await listNames(root)).filter((name) => name !== DRAFTS), []);
+}
+
+Deno.test("an upload fails if the repository has just been unmounted", () =>
+  withMonitor(async ({ root, archive }) => {
+    const store = (await openAsWriter(root, KEYS)).archive(archive.id);
     await createJsonObject(store, IDENTITY_KEY, {});
 
-    // An unmounted file system leaves an empty directory.
-    for (const name of await listNames(target)) await Deno.remove(`${target}/${name}`, { recursive: true });
+    await unmount(root);
 
-    // An upload that succeeded now would make that directory look like the archive.
-    for (const key of [IDENTITY_KEY, historyKey(2)]) {
-      await assertRejects(() => createJsonObject(store, key, {}), Error, NOT_MOUNTED);
-    }
+    // Either object would make the empty directory look like the archive.
+    await assertRejects(() => createJsonObject(store, IDENTITY_KEY, {}), Error, NOT_MOUNTED);
+    await assertRejects(() => createJsonObject(store, historyKey(2), {}), Error, NOT_MOUNTED);
+    await assertHasNoObjects(root);
+  }));
+
+Deno.test("an unmounted repository is reported, and gets no new marker", () =>
+  withMonitor(async ({ root, monitor, problems }) => {
+    await unmount(root);
 
     await monitor.run();
-    assertMatch(problems(), REPOSITORY.markerLost);
 
-    // A node that saw the archive a moment ago must not create the marker either.
-    using access = await accessRepository(target, {} as NodeConfig["backup"], new AbortController().signal);
+    assertMatch(problems(), REPOSITORY.markerLost);
+    await assertHasNoObjects(root);
+  }));
+
+Deno.test("createRepositoryMarker() does not restore an archive's marker in an unmounted repository", () =>
+  withMonitor(async ({ root, archive }) => {
+    await unmount(root);
+    using access = await accessRepository(root, {} as NodeConfig["backup"], new AbortController().signal);
+
     await assertRejects(() => createRepositoryMarker(access, "shop", archive), Error, NOT_MOUNTED);
-    assertEquals((await listNames(target)).filter((name) => name !== ".drafts"), []);
+
+    await assertHasNoObjects(root);
   }));

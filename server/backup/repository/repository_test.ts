@@ -1,6 +1,8 @@
-// Tests the checks of a backup repository in a directory: its marker (pgraft-target.json), its format, its storage,
-// and the choice of a backup to restore.
-import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+// Tests the checks of a backup repository in a directory, and the choice of a backup to restore from it. A repository
+// has a marker file with its format and its cluster's name. It holds archives, each with the backups and WAL of one
+// cluster. `access.name` is the repository's path, and `access.raw` reads and writes its files as they are.
+
+import { assert, assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { listNames, messageOf } from "../../../base/mod.ts";
 import {
@@ -44,13 +46,7 @@ import {
   type RepositoryAccess,
 } from "./repository.ts";
 
-const FORMAT_TOO_OLD = /has backup format 1/;
-const PROBE_LOST = "read-after-write consistency";
-const WEAK_KEY = /^node 2: .*\(32 random bytes/;
-const NO_ARCHIVE_MESSAGE = /contains no pgraft archive/;
-const OFFERS_RANGE = /Available recovery windows:\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
-const usesBackupMessage = (id: number): RegExp => new RegExp(`^Backup ${id} `);
-
+const MARKER = "pgraft-target.json";
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];
 const { signal } = new AbortController();
@@ -68,13 +64,14 @@ function testRepository(title: string, run: (access: RepositoryAccess) => Promis
   });
 }
 
+/** A node's settings. Its cluster is "shop" by default. */
 interface Setup {
   readonly repository: string;
   readonly cluster?: string;
   readonly keyFile?: string;
 }
 
-/** Has one node for each setup check its repository. Returns the problems that the cluster then reports. */
+/** Has the nodes 1, 2 and so on check their repositories. Returns the problems that the cluster then reports. */
 async function problemsOf(setups: readonly Setup[], state: ArchiveState = NO_ARCHIVE): Promise<string> {
   for (const [index, { cluster = "shop", ...backup }] of setups.entries()) {
     const { local, sql } = await idleNode([
@@ -84,6 +81,7 @@ async function problemsOf(setups: readonly Setup[], state: ArchiveState = NO_ARC
     ]);
     Object.assign(local.config.backup, backup);
     const ha = Object.assign(sql.context.ha, { confirm: () => Promise.resolve() });
+    // Commands are applied at once, in place of Raft.
     const member = Object.assign(new BackupMember(ha, {} as LocalPostgres), {
       state: () => state,
       propose(command: ArchiveCommand): Promise<void> {
@@ -96,212 +94,360 @@ async function problemsOf(setups: readonly Setup[], state: ArchiveState = NO_ARC
   return repositoryProblems(state, setups.map((_, index) => index + 1), (id) => `node ${id}`).join();
 }
 
-testRepository(
-  "nodes must agree on the repository and the cluster's name, and a key file must hold random keys",
-  async ({ name }) => {
-    const writeKeyFile = async (file: string, text = generateBackupKey().secret): Promise<Partial<Setup>> => {
-      const keyFile = `${name}/${file}`;
-      await Deno.writeTextFile(keyFile, text, { mode: 0o600 });
-      return { keyFile };
-    };
-    const key = await writeKeyFile("0");
-    const cases: [node1: Partial<Setup>, node2: Partial<Setup>, problems: RegExp][] = [
-      [{}, {}, /^$/],
-      [key, key, /^$/],
-      [{}, { repository: name }, /^The nodes are using different/],
-      [{}, { cluster: "blog" }, /^node 2: .* belongs to the cluster shop/],
-      [key, {}, /^$/],
-      [key, await writeKeyFile("1", "sixteen letters or more"), WEAK_KEY],
-      [key, await writeKeyFile("2", "ab".repeat(32)), WEAK_KEY],
-      [{ keyFile: `${name}/absent` }, key, /^node 1: (?!.*node 2).*absent/],
-    ];
+testRepository("nodes with the same repository have no problem", async ({ name: repository }) => {
+  assertEquals(await problemsOf([{ repository }, { repository }]), "");
+});
 
-    for (const [first, second, expected] of cases) {
-      const repository = await Deno.makeTempDir({ dir: name });
-      assertMatch(await problemsOf([{ repository, ...first }, { repository, ...second }]), expected);
-    }
-  },
-);
+testRepository("nodes with different repositories are a problem", async ({ name }) => {
+  const other = await Deno.makeTempDir({ dir: name });
 
-testRepository("a repository that has lost its marker is rejected, and gets no new one", async (access) => {
-  const { name, raw } = access;
+  assertMatch(await problemsOf([{ repository: other }, { repository: name }]), /^The nodes are using different/);
+});
+
+testRepository("a repository that belongs to another cluster is a problem", async ({ name: repository }) => {
+  const problems = await problemsOf([{ repository }, { repository, cluster: "blog" }]);
+
+  assertMatch(problems, /^node 2: .* belongs to the cluster shop/);
+});
+
+/** The setup of a node whose key file has this text, by default a valid key. Its repository is below `root`. */
+async function setupWithKeyFile(root: string, text = generateBackupKey().secret): Promise<Setup> {
+  const repository = `${root}/repository`;
+  await Deno.mkdir(repository, { recursive: true });
+  const keyFile = await Deno.makeTempFile({ dir: root });
+  await Deno.writeTextFile(keyFile, text, { mode: 0o600 });
+  return { repository, keyFile };
+}
+
+testRepository("nodes with the same key file have no problem", async ({ name }) => {
+  const withKey = await setupWithKeyFile(name);
+
+  assertEquals(await problemsOf([withKey, withKey]), "");
+});
+
+testRepository("a node without a key file has no problem if another has one", async ({ name }) => {
+  const withKey = await setupWithKeyFile(name);
+
+  assertEquals(await problemsOf([withKey, { repository: withKey.repository }]), "");
+});
+
+for (
+  const [kind, text] of Object.entries({ "a passphrase": "sixteen letters or more", "a pattern": "ab".repeat(32) })
+) {
+  testRepository(`a key file with ${kind} instead of a random key is a problem`, async ({ name }) => {
+    const setups = [await setupWithKeyFile(name), await setupWithKeyFile(name, text)];
+
+    assertMatch(await problemsOf(setups), /^node 2: .*\(32 random bytes/);
+  });
+}
+
+testRepository("a missing key file is a problem of only that node", async ({ name }) => {
+  const withKey = await setupWithKeyFile(name);
+
+  const problems = await problemsOf([{ ...withKey, keyFile: `${name}/absent` }, withKey]);
+
+  assertMatch(problems, /^node 1: .*absent/);
+  assertNotMatch(problems, /node 2/);
+});
+
+/** Gives a repository its marker, and opens it. */
+async function initialize(access: RepositoryAccess): Promise<BackupRepository> {
   await createRepositoryMarker(access, "shop");
-  const { marker, confirm } = await openAsWriter(name, KEYS);
+  return await openAsWriter(access.name, KEYS);
+}
+
+testRepository("confirm() fails once the marker is lost", async (access) => {
+  const { confirm } = await initialize(access);
   await confirm();
 
-  await raw.remove("pgraft-target.json");
-  assertMatch((await assertRejects(confirm, Error)).message, REPOSITORY.markerLost);
+  await access.raw.remove(MARKER);
 
-  const archive = sampleArchive({ target: name, marker });
-  assertMatch(await problemsOf([{ repository: name }], { ...NO_ARCHIVE, archive }), REPOSITORY.markerLost);
-  assertEquals(await raw.read("pgraft-target.json"), null);
+  const error = await assertRejects(confirm, Error);
+  assertMatch(error.message, REPOSITORY.markerLost);
+});
 
-  await createJsonObject(raw, "pgraft-target.json", { format: 2 });
+testRepository("a node does not take an empty directory for the repository of its archive", async (access) => {
+  const { marker } = await initialize(access);
+  const archive = sampleArchive({ target: access.name, marker });
+  await access.raw.remove(MARKER);
+
+  const problems = await problemsOf([{ repository: access.name }], { ...NO_ARCHIVE, archive });
+
+  assertMatch(problems, REPOSITORY.markerLost);
+  assertEquals(await access.raw.read(MARKER), null);
+});
+
+testRepository("a repository with an incomplete marker is rejected", async ({ name, raw }) => {
+  await createJsonObject(raw, MARKER, { format: 2 });
+
   await assertRejects(() => openAsWriter(name, KEYS), Error, "is corrupted");
 });
 
-testRepository(
-  "readArchiveReach() reports a repository of a newer format instead of reading it",
-  async ({ name, raw }) => {
-    await createJsonObject(raw, "pgraft-target.json", { format: 3, since: "0.7.0" });
-    await raw.create(`${ARCHIVES_FOLDER}/0`, Uint8Array.of(1));
-    const { local: { config, machine } } = await idleNode();
-    const state = { ...machine.get(CLUSTER), systemId: "1" };
-    const survivor = { get: (part: StatePart) => part === CLUSTER ? state : machine.get(part) } as NodeMachine;
+// A probe writes a test object to find out what the storage guarantees.
 
-    const reach = await readArchiveReach({ ...config, backup: { ...config.backup, repository: name } }, survivor);
-    assertMatch(JSON.stringify(reach), /require pgraft 0\.7\.0 or later/);
-  },
-);
-
-testRepository("probeRepository() detects storage without an atomic create-if-absent", async (access) => {
-  const { raw } = access;
-  const create: ObjectStore["create"] = (key, bytes) => raw.remove(key).then(() => raw.create(key, bytes));
-
-  assertEquals(await probeRepository(access), { hasAtomicCreate: true });
-  assertEquals(await probeRepository({ ...access, raw: { ...raw, create } }), { hasAtomicCreate: false });
-  assertEquals(await probeRepository({ ...access, name: "rclone:remote:path" }), { hasAtomicCreate: false });
-  assertEquals(await listNames(`${access.name}/probes`), []);
-});
-
-testRepository(
-  "probeRepository() rejects storage that loses a new object, and leaves no probe behind",
-  async (access) => {
-    const { raw } = access;
-    const cases: [Partial<ObjectStore>, string][] = [
-      [{ read: () => Promise.resolve(null) }, PROBE_LOST],
-      [{ list: () => Promise.resolve([]) }, PROBE_LOST],
-    ];
-
-    for (const [flaw, expected] of cases) {
-      await assertRejects(() => probeRepository({ ...access, raw: { ...raw, ...flaw } }), Error, expected);
-    }
-    assertEquals(await listNames(`${access.name}/probes`), []);
-  },
-);
-
-/** Adds an archive with a backup on each of `days`, WAL up to day 5, and more WAL after a missing segment. */
-async function addArchive(repository: BackupRepository, id: string, days: number[]): Promise<void> {
-  const [archive, store] = [sampleArchive({ id }), repository.archive(id)];
-  await createArchiveMetadata(store, archive);
-  for (const day of days) await addSampleBackup(store, archive, sampleBackup(day));
-  for (const [startLsn, day] of [[0, 5], [8192, 9]] as const) {
-    await addSampleWal(store, { timeline: 2, startLsn, endLsn: startLsn + 4096, atMs: backupDay(day) });
-  }
+/** The same repository, with some of its operations replaced. */
+function withFlaw(access: RepositoryAccess, flaw: Partial<ObjectStore>): RepositoryAccess {
+  return { ...access, raw: { ...access.raw, ...flaw } };
 }
 
-testRepository("findRestorePlan() picks the newest suitable backup, or lists the alternatives", async (access) => {
-  /** Returns the plan's notes, or the message of the error. */
-  const find = (to: RestoreTarget, archiveId: string | null = null): Promise<string> =>
-    findRestorePlan(access, KEYS, {
-      to,
-      archive: archiveId,
-      from: null,
-      oldKeys: false,
-      unverified: false,
-      allowShort: true,
-    }).then(
-      ({ notes }) => notes.join(),
-      messageOf,
-    );
-  const latest = { kind: "latest" } as const;
+async function assertNoProbeIsLeft({ name }: RepositoryAccess): Promise<void> {
+  assertEquals(await listNames(`${name}/probes`), []);
+}
 
-  // An empty repository.
-  assertMatch(await find(latest), NO_ARCHIVE_MESSAGE);
-  await createRepositoryMarker(access, "shop");
-  assertMatch(await find(latest), NO_ARCHIVE_MESSAGE);
-
-  // One archive, with backups on the days 1 and 3.
-  const repository = await openAsWriter(access.name, KEYS);
-  await addArchive(repository, "a", [1, 3]);
-  const cases: [RestoreTarget, RegExp][] = [
-    [latest, /^Backup 3 .* is missing WAL from 0\/1000/],
-    [{ kind: "time", atMs: backupDay(1) }, OFFERS_RANGE],
-    [{ kind: "time", atMs: backupDay(3) }, usesBackupMessage(1)],
-    [{ kind: "time", atMs: backupDay(5) }, usesBackupMessage(3)],
-    [{ kind: "time", atMs: backupDay(5) + 1 }, OFFERS_RANGE],
-    [{ kind: "lsn", lsn: 319 }, usesBackupMessage(1)],
-    [{ kind: "lsn", lsn: 9000 }, OFFERS_RANGE],
-    [{ kind: "name", name: "1" }, usesBackupMessage(1)],
-    [{ kind: "name", name: "unknown" }, OFFERS_RANGE],
-  ];
-  for (const [to, expected] of cases) assertMatch(await find(to), expected);
-
-  await addSampleBackup(repository.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
-  assertMatch(await find(latest), /--from 1 to start from an older backup/, "backup 2 is not on this history");
-
-  // A second archive.
-  await addArchive(repository, "b", [4]);
-  assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive b/);
-  assertMatch(await find(latest, "a"), /newer archive b is not used/);
-  assertMatch(await find(latest, "c"), /Archive c does not exist in .*Available archives: a, b/);
-
-  // Objects that were written with another key.
-  const forger = await openAsWriter(access.name, [generateBackupKey()]);
-  await createJsonObject(forger.archive("b"), "catalog/5", sampleBackup(5));
-  assertMatch(await find(latest, "b"), /^Backup 4 .*catalog.5 uses the unknown key/);
-
-  for (const name of ["b", "b.4"]) await access.raw.remove(`${ARCHIVES_FOLDER}/${name}`);
-  await addArchive(forger, "c", [4]);
-  assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive c: .*unknown key/);
-  assertMatch(await find(latest, "a"), usesBackupMessage(3));
+testRepository("probeRepository() finds that a directory has an atomic create-if-absent", async (access) => {
+  assertEquals(await probeRepository(access), { hasAtomicCreate: true });
+  await assertNoProbeIsLeft(access);
 });
 
+testRepository("probeRepository() detects storage that overwrites an existing object", async (access) => {
+  const create: ObjectStore["create"] = (key, bytes) =>
+    access.raw.remove(key).then(() => access.raw.create(key, bytes));
+
+  assertEquals(await probeRepository(withFlaw(access, { create })), { hasAtomicCreate: false });
+  await assertNoProbeIsLeft(access);
+});
+
+testRepository("probeRepository() never trusts rclone to create atomically", async (access) => {
+  assertEquals(await probeRepository({ ...access, name: "rclone:remote:path" }), { hasAtomicCreate: false });
+  await assertNoProbeIsLeft(access);
+});
+
+testRepository("probeRepository() rejects storage that does not return a new object", async (access) => {
+  const flawed = withFlaw(access, { read: () => Promise.resolve(null) });
+
+  await assertRejects(() => probeRepository(flawed), Error, "read-after-write consistency");
+  await assertNoProbeIsLeft(access);
+});
+
+testRepository("probeRepository() rejects storage that does not list a new object", async (access) => {
+  const flawed = withFlaw(access, { list: () => Promise.resolve([]) });
+
+  await assertRejects(() => probeRepository(flawed), Error, "read-after-write consistency");
+  await assertNoProbeIsLeft(access);
+});
+
+/**
+ * Adds an archive with WAL up to LSN 4096 on day 5, and more WAL after a missing segment. The backup of day N has the
+ * ID "N", takes a minute, and ends at LSN 100 * N + 20. Day 0 is 2027-01-03.
+ */
+async function addArchive(
+  repository: BackupRepository,
+  id: string,
+  { backupDays }: { backupDays: number[] },
+): Promise<void> {
+  const archive = sampleArchive({ id });
+  const store = repository.archive(id);
+  await createArchiveMetadata(store, archive);
+  for (const day of backupDays) await addSampleBackup(store, archive, sampleBackup(day));
+  await addSampleWal(store, { timeline: 2, startLsn: 0, endLsn: 4096, atMs: backupDay(5) });
+  await addSampleWal(store, { timeline: 2, startLsn: 8192, endLsn: 12288, atMs: backupDay(9) });
+}
+
+/** Initializes a repository with the archive "a", which has the backups 1 and 3. */
+async function initializeWithArchive(access: RepositoryAccess): Promise<BackupRepository> {
+  const repository = await initialize(access);
+  await addArchive(repository, "a", { backupDays: [1, 3] });
+  return repository;
+}
+
+const LATEST = { kind: "latest" } as const;
+const STRICT_CHOICE = { to: LATEST, archive: null, from: null, oldKeys: false, unverified: false };
+const OFFERS_WINDOW = /Available recovery windows:\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
+
+/** Plans a restore that may stop at missing WAL. Returns what the user is told: the plan's notes, or the error. */
+function outcomeOf(
+  access: RepositoryAccess,
+  to: RestoreTarget,
+  { archive = null }: { archive?: string | null } = {},
+): Promise<string> {
+  const choice = { ...STRICT_CHOICE, to, archive, allowShort: true };
+  return findRestorePlan(access, KEYS, choice).then(({ notes }) => notes.join(), messageOf);
+}
+
 testRepository(
-  "a repository of format 1 is rejected and left untouched, with or without its marker",
+  "findRestorePlan() finds no archive in an empty repository, with or without a marker",
   async (access) => {
-    const { name, raw } = access;
-    await createRepositoryMarker(access, "shop");
-    const store = (await openAsWriter(name, KEYS)).archive("a");
-    const identity = storedIdentityOf(sampleArchive());
-    await createArchiveMetadata(store, sampleArchive());
-    await createJsonObject(store, "catalog/1", { ...sampleBackup(1), walFolder: undefined, identity, history: [] });
-    await store.create("wal/00000002-0000000000000000-0000000000001000-1", new Uint8Array(4096));
+    assertMatch(await outcomeOf(access, LATEST), /contains no pgraft archive/);
 
-    const choice = { to: { kind: "latest" }, archive: null, from: null, oldKeys: false, unverified: false } as const;
-    const listFiles = async (): Promise<string[]> => (await readdir(name, { recursive: true })).sort();
-
-    for (const hasMarker of [true, false]) {
-      await raw.remove("pgraft-target.json");
-      if (hasMarker) await createJsonObject(raw, "pgraft-target.json", { format: 1, id: "m", cluster: "shop" });
-      const before = await listFiles();
-
-      assertMatch(
-        (await assertRejects(() => findRestorePlan(access, KEYS, choice), Error)).message,
-        FORMAT_TOO_OLD,
-      );
-      assertMatch(await problemsOf([{ repository: name }]), FORMAT_TOO_OLD);
-      assertEquals(await listFiles(), before);
-    }
+    await initialize(access);
+    assertMatch(await outcomeOf(access, LATEST), /contains no pgraft archive/);
   },
 );
 
-testRepository("readArchiveReach() reports a later archive of the same cluster as the successor", async (access) => {
-  await createRepositoryMarker(access, "shop");
-  const repository = await openAsWriter(access.name, KEYS);
-  const foreign = await openAsWriter(access.name, [generateBackupKey()]);
-  await addArchive(repository, "b", []);
+const TARGETS: { name: string; to: RestoreTarget; expected: RegExp }[] = [
+  {
+    name: "picks the newest backup for the latest state",
+    to: LATEST,
+    expected: /^Backup 3 .* is missing WAL from 0\/1000/,
+  },
+  {
+    name: "refuses a time before the first backup has ended",
+    to: { kind: "time", atMs: backupDay(1) },
+    expected: OFFERS_WINDOW,
+  },
+  {
+    name: "skips a backup that ends after the target time",
+    to: { kind: "time", atMs: backupDay(3) },
+    expected: /^Backup 1 /,
+  },
+  {
+    name: "accepts the time of the last WAL before a gap",
+    to: { kind: "time", atMs: backupDay(5) },
+    expected: /^Backup 3 /,
+  },
+  { name: "refuses a time in a gap of the WAL", to: { kind: "time", atMs: backupDay(5) + 1 }, expected: OFFERS_WINDOW },
+  {
+    name: "skips a backup that ends after the target LSN",
+    to: { kind: "lsn", lsn: sampleBackup(3).endLsn - 1 },
+    expected: /^Backup 1 /,
+  },
+  { name: "refuses an LSN after a gap of the WAL", to: { kind: "lsn", lsn: 9000 }, expected: OFFERS_WINDOW },
+  { name: "picks a backup by its name", to: { kind: "name", name: "1" }, expected: /^Backup 1 / },
+  { name: "refuses an unknown name", to: { kind: "name", name: "unknown" }, expected: OFFERS_WINDOW },
+];
 
+for (const { name, to, expected } of TARGETS) {
+  testRepository(`findRestorePlan() ${name}`, async (access) => {
+    await initializeWithArchive(access);
+
+    assertMatch(await outcomeOf(access, to), expected);
+  });
+}
+
+testRepository("findRestorePlan() does not suggest an older backup from an unrelated timeline", async (access) => {
+  const repository = await initializeWithArchive(access);
+  await addSampleBackup(repository.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
+
+  assertMatch(await outcomeOf(access, LATEST), /--from 1 to start from an older backup/);
+});
+
+testRepository("findRestorePlan() lists the archives if there are several", async (access) => {
+  await addArchive(await initializeWithArchive(access), "b", { backupDays: [4] });
+
+  assertMatch(await outcomeOf(access, LATEST), /several archives.*\n {2}archive a[^]*\n {2}archive b/);
+});
+
+testRepository("findRestorePlan() mentions a newer archive than the chosen one", async (access) => {
+  await addArchive(await initializeWithArchive(access), "b", { backupDays: [4] });
+
+  assertMatch(await outcomeOf(access, LATEST, { archive: "a" }), /newer archive b is not used/);
+});
+
+testRepository("findRestorePlan() lists the archives if the chosen one does not exist", async (access) => {
+  await addArchive(await initializeWithArchive(access), "b", { backupDays: [4] });
+
+  assertMatch(
+    await outcomeOf(access, LATEST, { archive: "c" }),
+    /Archive c does not exist in .*Available archives: a, b/,
+  );
+});
+
+testRepository("findRestorePlan() skips a backup with an unknown key, and says so", async (access) => {
+  await addArchive(await initializeWithArchive(access), "b", { backupDays: [4] });
+  const forger = await openAsWriter(access.name, [generateBackupKey()]);
+  await createJsonObject(forger.archive("b"), "catalog/5", sampleBackup(5));
+
+  assertMatch(await outcomeOf(access, LATEST, { archive: "b" }), /^Backup 4 .*catalog.5 uses the unknown key/);
+});
+
+testRepository("findRestorePlan() asks for a choice even if the other archive has an unknown key", async (access) => {
+  await initializeWithArchive(access);
+  const forger = await openAsWriter(access.name, [generateBackupKey()]);
+  await addArchive(forger, "c", { backupDays: [4] });
+
+  assertMatch(await outcomeOf(access, LATEST), /several archives.*\n {2}archive a[^]*\n {2}archive c: .*unknown key/);
+  assertMatch(await outcomeOf(access, LATEST, { archive: "a" }), /^Backup 3 /);
+});
+
+/** Writes an archive in the layout of the obsolete format 1, and leaves the repository without a marker. */
+async function addFormat1Archive(access: RepositoryAccess): Promise<void> {
+  const store = (await initialize(access)).archive("a");
+  const identity = storedIdentityOf(sampleArchive());
+  await createArchiveMetadata(store, sampleArchive());
+  await createJsonObject(store, "catalog/1", { ...sampleBackup(1), walFolder: undefined, identity, history: [] });
+  await store.create("wal/00000002-0000000000000000-0000000000001000-1", new Uint8Array(4096));
+  await access.raw.remove(MARKER);
+}
+
+async function listFiles({ name }: RepositoryAccess): Promise<string[]> {
+  return (await readdir(name, { recursive: true })).sort();
+}
+
+/** Asserts that both a restore and a node reject a repository for its format, and change nothing in it. */
+async function assertRejectedAsFormat1(access: RepositoryAccess): Promise<void> {
+  const before = await listFiles(access);
+  await assertRejects(() => findRestorePlan(access, KEYS, STRICT_CHOICE), Error, "has backup format 1");
+  assertMatch(await problemsOf([{ repository: access.name }]), /has backup format 1/);
+  assertEquals(await listFiles(access), before);
+}
+
+testRepository("a repository of format 1 is rejected by its marker", async (access) => {
+  await addFormat1Archive(access);
+  await createJsonObject(access.raw, MARKER, { format: 1, id: "m", cluster: "shop" });
+
+  await assertRejectedAsFormat1(access);
+});
+
+testRepository("a repository of format 1 is rejected even without its marker", async (access) => {
+  await addFormat1Archive(access);
+
+  await assertRejectedAsFormat1(access);
+});
+
+/** Asks how far the archive reaches, as a node does that has survived the loss of its cluster. */
+async function readReachAsSurvivor(
+  access: RepositoryAccess,
+  archive: WalArchive | null,
+): ReturnType<typeof readArchiveReach> {
   const { local: { config, machine } } = await idleNode([`--backup-repository=${access.name}`]);
   const states = new Map<unknown, unknown>([
     [CLUSTER, { ...machine.get(CLUSTER), systemId: "1", bootstrappedAtMs: backupDay(0) }],
-    [ARCHIVE, { ...NO_ARCHIVE, keys: KEYS, archive: sampleArchive({ id: "b" }) }],
+    [ARCHIVE, archive ? { ...NO_ARCHIVE, keys: KEYS, archive } : NO_ARCHIVE],
   ]);
-  const survivor = { get: (part: StatePart) => states.get(part) } as NodeMachine;
+  return await readArchiveReach(config, { get: (part: StatePart) => states.get(part) } as NodeMachine);
+}
 
-  const cases: [title: string, writer: BackupRepository, other: Partial<WalArchive>, successor: string | null][] = [
-    ["earlier", repository, { id: "a" }, null],
-    ["later", repository, { id: "c" }, "c"],
-    ["started with a slow clock", repository, { id: "a", origin: { id: "b", closedBy: "recovery" } }, "a"],
-    ["of a restored cluster", repository, { id: "c", bootstrappedAtMs: backupDay(3) }, null],
-    ["with an unknown key", foreign, { id: "c" }, "c"],
-  ];
-  for (const [title, writer, identity, expected] of cases) {
-    const other = sampleArchive(identity);
-    await createArchiveMetadata(writer.archive(other.id), other);
+testRepository("readArchiveReach() reports a repository of a newer format instead of reading it", async (access) => {
+  await createJsonObject(access.raw, MARKER, { format: 3, since: "0.7.0" });
+  await access.raw.create(`${ARCHIVES_FOLDER}/0`, Uint8Array.of(1));
 
-    const reach = await readArchiveReach(config, survivor);
-    assertEquals(reach?.ok ? reach.value.successor : reach?.reason, expected, title);
-    await access.raw.remove(`${ARCHIVES_FOLDER}/${other.id}`);
-  }
+  const reach = await readReachAsSurvivor(access, null);
+
+  assertMatch(JSON.stringify(reach), /require pgraft 0\.7\.0 or later/);
 });
+
+// The survivor's own archive is "b". A successor shows that its cluster has continued elsewhere. IDs grow with time.
+const OTHER_ARCHIVES: { name: string; other: Partial<WalArchive>; keys?: typeof KEYS; successor: string | null }[] = [
+  { name: "takes a later archive for the successor", other: { id: "c" }, successor: "c" },
+  {
+    name: "takes a later archive with an unknown key for the successor",
+    other: { id: "c" },
+    keys: [generateBackupKey()],
+    successor: "c",
+  },
+  {
+    name: "recognizes a successor with an earlier ID by its origin",
+    other: { id: "a", origin: { id: "b", closedBy: "recovery" } },
+    successor: "a",
+  },
+  { name: "ignores an earlier archive", other: { id: "a" }, successor: null },
+  {
+    name: "ignores the later archive of a restored cluster",
+    other: { id: "c", bootstrappedAtMs: backupDay(3) },
+    successor: null,
+  },
+];
+
+for (const { name, other, keys = KEYS, successor } of OTHER_ARCHIVES) {
+  testRepository(`readArchiveReach() ${name}`, async (access) => {
+    await addArchive(await initialize(access), "b", { backupDays: [] });
+    const otherArchive = sampleArchive(other);
+    const writer = await openAsWriter(access.name, keys);
+    await createArchiveMetadata(writer.archive(otherArchive.id), otherArchive);
+
+    const reach = await readReachAsSurvivor(access, sampleArchive({ id: "b" }));
+
+    assert(reach?.ok);
+    assertEquals(reach.value.successor, successor);
+  });
+}

@@ -1,5 +1,7 @@
 // Tests a real worker process, which uploads to S3 on behalf of the node.
-import { assertEquals } from "@std/assert";
+// `withCertificates()` provides a temporary directory.
+
+import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { makeAuthority, withCertificates } from "../../../tests/kits/certificates/mod.ts";
 import { RUN_PGRAFT } from "../../../tests/kits/nodes/mod.ts";
@@ -58,26 +60,40 @@ Deno.test("a worker sends heartbeats while it uploads WAL to a repository that d
     assertEquals(first, { type: "heartbeat", id: TASK_ID });
   }));
 
-Deno.test("a worker trusts the default CAs for S3 only if s3_ca_file is not set", () =>
+/**
+ * Has a worker upload to an HTTPS server whose CA is among the worker's default ones. Returns whether the worker has
+ * trusted the server enough to send a request.
+ */
+async function reachesPubliclyTrustedServer(directory: string, settings: Pick<Upload, "s3CaFile">): Promise<boolean> {
+  const publicCa = await makeAuthority(directory, "public");
+  const files = await publicCa.issue("s3");
+  const tls = { cert: await Deno.readTextFile(files.cert), key: await Deno.readTextFile(files.key) };
+  let isReached = false;
+  await using server = Deno.serve({ hostname: "127.0.0.1", port: 0, ...tls, onListen: () => {} }, () => {
+    isReached = true;
+    // A refusal ends the upload without retries.
+    return new Response(null, { status: 403 });
+  });
+
+  const upload = { ...settings, s3Endpoint: `https://127.0.0.1:${server.addr.port}`, env: { DENO_CERT: publicCa.ca } };
+  for await (const { type } of uploadWal(directory, upload)) {
+    if (type === "failed") break;
+  }
+  return isReached;
+}
+
+Deno.test("a worker trusts the default CAs for S3", () =>
   withCertificates(async (directory) => {
-    const [publicCa, ownCa] = [await makeAuthority(directory, "public"), await makeAuthority(directory, "own")];
-    const files = await publicCa.issue("s3");
-    const [cert, key] = [await Deno.readTextFile(files.cert), await Deno.readTextFile(files.key)];
-    let requestCount = 0;
-    await using server = Deno.serve({ hostname: "127.0.0.1", port: 0, cert, key, onListen: () => {} }, () => {
-      requestCount += 1;
-      return new Response(null, { status: 403 });
-    });
+    const isReached = await reachesPubliclyTrustedServer(directory, {});
 
-    const upload = { s3Endpoint: `https://127.0.0.1:${server.addr.port}`, env: { DENO_CERT: publicCa.ca } };
-    const reachesServer = async (upload: Upload): Promise<boolean> => {
-      requestCount = 0;
-      for await (const { type } of uploadWal(directory, upload)) {
-        if (type === "failed") break;
-      }
-      return requestCount > 0;
-    };
+    assert(isReached);
+  }));
 
-    assertEquals(await reachesServer(upload), true);
-    assertEquals(await reachesServer({ ...upload, s3CaFile: ownCa.ca }), false);
+Deno.test("a worker does not trust the default CAs for S3 if s3_ca_file is set", () =>
+  withCertificates(async (directory) => {
+    const ownCa = await makeAuthority(directory, "own");
+
+    const isReached = await reachesPubliclyTrustedServer(directory, { s3CaFile: ownCa.ca });
+
+    assert(!isReached);
   }));

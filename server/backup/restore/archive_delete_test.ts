@@ -1,5 +1,6 @@
-// Tests `pgraft archive delete` on a repository with the archives `a` and `b`. Only `a` has a backup that is marked as
-// kept.
+// Tests `pgraft archive delete` on a repository with the archives `a` and `b`, each with two backups and some WAL. In
+// `a`, the backup "end-of-year" is marked as kept. A cluster that uses an archive keeps writing new claims to it.
+
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { join, relative } from "node:path";
@@ -30,11 +31,13 @@ import { deleteArchive } from "./archive_delete.ts";
 const assertWording = wordingOf(import.meta.url);
 
 interface ArchivesFixture {
-  /** The archive `a`. Beside it is `b`. */
+  /** The objects of the archive `a`. */
   readonly store: ObjectStore;
+  /** The environment with which the command finds the repository. */
   readonly env: Record<string, string>;
+  /** Lists all files of the repository. */
   files(): Promise<string[]>;
-  /** Deletes an archive without really waiting. `meanwhile` runs in each pause. */
+  /** Deletes an archive. `meanwhile` runs in place of each pause in which deletion watches for signs of use. */
   remove(archive: string, meanwhile?: () => Promise<unknown>): Promise<boolean>;
 }
 
@@ -48,6 +51,22 @@ function fastForwardClock(meanwhile: () => Promise<unknown>): Clock {
       return systemClock().after(0, () => void meanwhile().then(run));
     },
   };
+}
+
+async function addArchive(store: ObjectStore, id: string): Promise<void> {
+  const backups = [sampleBackup(0, { name: "end-of-year", isKept: id === "a" }), sampleBackup(1)];
+  const archive = sampleArchive({ id, backups });
+  await createArchiveMetadata(store, archive);
+  for (const backup of backups) await addSampleBackup(store, archive, backup);
+  await addSampleWal(store, { timeline: 2, startLsn: 0, endLsn: 200, atMs: archive.position.atMs });
+  await store.create(claimKey(2), new Uint8Array(1));
+  await updateKeptMarks(store, archive);
+}
+
+async function listFiles(directory: string): Promise<string[]> {
+  const entries = await readdir(directory, { recursive: true, withFileTypes: true });
+  const paths = entries.filter((entry) => entry.isFile()).map((entry) => join(entry.parentPath, entry.name));
+  return paths.map((path) => relative(directory, path)).sort();
 }
 
 async function withTwoArchives(run: (fixture: ArchivesFixture) => Promise<void>): Promise<void> {
@@ -70,27 +89,13 @@ async function withTwoArchives(run: (fixture: ArchivesFixture) => Promise<void>)
     using access = await accessRepository(path, source.backup, source.signal);
     await createRepositoryMarker(access, "shop");
     const repository = await openAsWriter(path, [key]);
-    for (const id of ["a", "b"]) {
-      const backups = [sampleBackup(0, { name: "end-of-year", isKept: id === "a" }), sampleBackup(1)];
-      const [archive, store] = [sampleArchive({ id, backups }), repository.archive(id)];
-      await createArchiveMetadata(store, archive);
-      for (const backup of backups) await addSampleBackup(store, archive, backup);
-      await addSampleWal(store, { timeline: 2, startLsn: 0, endLsn: 200, atMs: archive.position.atMs });
-      await store.create(claimKey(2), new Uint8Array(1));
-      await updateKeptMarks(store, archive);
-    }
+    for (const id of ["a", "b"]) await addArchive(repository.archive(id), id);
     await writeEndNotice(access, { archive: "a", next: "", movedAtClaim: null });
 
     await run({
       store: repository.archive("a"),
       env,
-      async files(): Promise<string[]> {
-        const entries = await readdir(path, { recursive: true, withFileTypes: true });
-        return entries.filter((entry) => entry.isFile()).map((entry) =>
-          relative(path, join(entry.parentPath, entry.name))
-        )
-          .sort();
-      },
+      files: () => listFiles(path),
       remove: (archive, meanwhile = () => Promise.resolve()) =>
         deleteArchive(source, {
           archive,
@@ -106,56 +111,100 @@ async function withTwoArchives(run: (fixture: ArchivesFixture) => Promise<void>)
   }
 }
 
+/** Leaves out the folder of the archive `a`, and its entries in the folders `archives` and `ended`. */
 function withoutArchiveA(files: readonly string[]): string[] {
   return files.filter((file) => !/^(?:a\/|(?:archives|ended)\/a\b)/.test(file));
 }
 
-Deno.test("archive delete lists the kept backups first, and deletes nothing without confirmation", (t) =>
+const NAMES_KEPT_BACKUP = ARCHIVE.keptBeforeDeletion("end-of-year");
+
+Deno.test("archive delete --dry-run only shows what would be deleted", (t) =>
   withTwoArchives(async ({ env, files }) => {
     const before = await files();
 
-    const dryRun = await runMain(["archive", "delete", "a", "--dry-run"], { env });
-    const declined = await runMain(["archive", "delete", "a"], { env, typed: "n" });
-    const withoutTerminal = await runMain(["archive", "delete", "a"], { env });
+    const { code, out } = await runMain(["archive", "delete", "a", "--dry-run"], { env });
 
-    assertEquals([dryRun.code, declined.code, withoutTerminal.code], [0, 1, 2]);
+    assertEquals(code, 0);
+    assertMatch(out, NAMES_KEPT_BACKUP);
+    await assertWording(t, out);
     assertEquals(await files(), before);
-    for (const text of [dryRun.out, declined.err]) assertMatch(text, ARCHIVE.keptBeforeDeletion("end-of-year"));
-    await assertWording(t, dryRun.out);
   }));
 
-Deno.test("deleting an archive removes all of its objects and no others, but never the last restorable one", () =>
-  withTwoArchives(async ({ files, remove }) => {
-    const others = withoutArchiveA(await files());
-
-    assert(await remove("a"));
-    assertMatch(messageOf(await assertRejects(() => remove("b"))), /No other archive .* has a restorable backup/);
-    assertEquals(await files(), others);
-  }));
-
-Deno.test("an archive is not deleted while a cluster renews its claim or uploads WAL", () =>
-  withTwoArchives(async ({ store, files, remove }) => {
+Deno.test("archive delete deletes nothing if the user declines after seeing the kept backups", () =>
+  withTwoArchives(async ({ env, files }) => {
     const before = await files();
-    const writes = [
-      () => store.create(claimKey(3), new Uint8Array(1)),
-      () => addSampleWal(store, { timeline: 2, startLsn: 200, endLsn: 300, atMs: 1 }),
-    ];
 
-    for (const write of writes) assertMatch(messageOf(await assertRejects(() => remove("a", write))), ARCHIVE.inUse);
-    const deleted = new Set(before).difference(new Set(await files()));
-    assertEquals(deleted, new Set());
+    const { code, err } = await runMain(["archive", "delete", "a"], { env, typed: "n" });
+
+    assertEquals(code, 1);
+    assertMatch(err, NAMES_KEPT_BACKUP);
+    assertEquals(await files(), before);
   }));
 
-Deno.test("repeating an interrupted deletion removes the rest of the archive", async () => {
-  for (const failingKey of ["base/0/00000000", "catalog/1", claimKey(2), "kept/0"]) {
-    await withTwoArchives(async ({ store, files, remove }) => {
-      const others = withoutArchiveA(await files());
-      const failing = { ...store };
-      failing.remove = (key) => key === failingKey ? Promise.reject(new Error("Away")) : store.remove(key);
-      await assertRejects(() => removeArchive(failing, []), Error, "Away");
+Deno.test("archive delete is a usage error without a terminal on which to ask", () =>
+  withTwoArchives(async ({ env, files }) => {
+    const before = await files();
+
+    const { code } = await runMain(["archive", "delete", "a"], { env });
+
+    assertEquals(code, 2);
+    assertEquals(await files(), before);
+  }));
+
+Deno.test("deleting an archive removes all of its objects and no others", () =>
+  withTwoArchives(async ({ files, remove }) => {
+    const before = await files();
+
+    const isDeleted = await remove("a");
+
+    assert(isDeleted);
+    assertEquals(await files(), withoutArchiveA(before));
+  }));
+
+Deno.test("the last restorable archive is not deleted", () =>
+  withTwoArchives(async ({ files, remove }) => {
+    await remove("a");
+    const before = await files();
+
+    const error = await assertRejects(() => remove("b"));
+
+    assertMatch(messageOf(error), /No other archive .* has a restorable backup/);
+    assertEquals(await files(), before);
+  }));
+
+const SIGNS_OF_USE: Record<string, (store: ObjectStore) => Promise<unknown>> = {
+  "renews its claim": (store) => store.create(claimKey(3), new Uint8Array(1)),
+  "uploads WAL": (store) => addSampleWal(store, { timeline: 2, startLsn: 200, endLsn: 300, atMs: 1 }),
+};
+
+for (const [name, write] of Object.entries(SIGNS_OF_USE)) {
+  Deno.test(`an archive is not deleted while a cluster ${name}`, () =>
+    withTwoArchives(async ({ store, files, remove }) => {
+      const before = await files();
+
+      const error = await assertRejects(() => remove("a", () => write(store)));
+
+      assertMatch(messageOf(error), ARCHIVE.inUse);
+      const deleted = new Set(before).difference(new Set(await files()));
+      assertEquals(deleted, new Set());
+    }));
+}
+
+/** Deletes an archive's objects until it comes to `failingKey`. */
+async function interruptDeletionAt(store: ObjectStore, failingKey: string): Promise<void> {
+  const remove: ObjectStore["remove"] = (key) =>
+    key === failingKey ? Promise.reject(new Error("Away")) : store.remove(key);
+  await assertRejects(() => removeArchive({ ...store, remove }, []), Error, "Away");
+}
+
+for (const failingKey of ["base/0/00000000", "catalog/1", claimKey(2), "kept/0"]) {
+  Deno.test(`a deletion that was interrupted at ${failingKey} is completed by another`, () =>
+    withTwoArchives(async ({ store, files, remove }) => {
+      const before = await files();
+      await interruptDeletionAt(store, failingKey);
 
       await remove("a");
-      assertEquals(await files(), others, failingKey);
-    });
-  }
-});
+
+      assertEquals(await files(), withoutArchiveA(before));
+    }));
+}

@@ -1,30 +1,47 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { parseS3Credentials } from "./s3_credentials.ts";
 
-const KEYS = "aws_access_key_id = id\naws_secret_access_key = s/+=\n";
+/** A secret key is base64, so it may contain the "=" that also separates names from values. */
+const SECRET = "s/+=";
+const KEY_LINES = `aws_access_key_id = id\naws_secret_access_key = ${SECRET}\n`;
+const CREDENTIALS = { accessKeyId: "id", secretAccessKey: SECRET, sessionToken: null };
 
-Deno.test("parseS3Credentials() reads the default profile, or the only one", () => {
-  for (
-    const [text, sessionToken] of [
-      [KEYS, null],
-      [`[backup]\n${KEYS}# aws_session_token = t`, null],
-      [`[a]\naws_session_token = t\n[default]\n${KEYS}`, null],
-      [`${KEYS}AWS_SESSION_TOKEN="t=="\r\n`, "t=="],
-    ] as const
-  ) {
-    assertEquals(parseS3Credentials(text), { accessKeyId: "id", secretAccessKey: "s/+=", sessionToken });
-  }
+Deno.test("parseS3Credentials() reads a file without profiles", () => {
+  assertEquals(parseS3Credentials(KEY_LINES), CREDENTIALS);
 });
 
-Deno.test("parseS3Credentials() names what is missing without quoting a secret", () => {
-  for (
-    const [text, expected] of [
-      ["s/+=", "aws_access_key_id"],
-      ["aws_access_key_id = id\naws_secret_access_key =", "aws_secret_access_key"],
-      [`[a]\n${KEYS}[b]\n${KEYS}`, "[default]"],
-    ] as const
-  ) {
-    const error = assertThrows(() => parseS3Credentials(text), Error, expected);
-    assert(!error.message.includes("s/+="));
-  }
+Deno.test("parseS3Credentials() reads the only profile, whatever its name", () => {
+  assertEquals(parseS3Credentials(`[backup]\n${KEY_LINES}`), CREDENTIALS);
+});
+
+Deno.test("parseS3Credentials() reads only the default of several profiles", () => {
+  assertEquals(parseS3Credentials(`[a]\naws_session_token = t\n[default]\n${KEY_LINES}`), CREDENTIALS);
+});
+
+Deno.test("parseS3Credentials() ignores a comment", () => {
+  assertEquals(parseS3Credentials(`${KEY_LINES}# aws_session_token = t`), CREDENTIALS);
+});
+
+Deno.test("parseS3Credentials() reads a line in the style of an environment file", () => {
+  const credentials = parseS3Credentials(`${KEY_LINES}AWS_SESSION_TOKEN="t=="\r\n`);
+
+  assertEquals(credentials, { ...CREDENTIALS, sessionToken: "t==" });
+});
+
+Deno.test("parseS3Credentials() rejects a bare secret without quoting it", () => {
+  const error = assertThrows(() => parseS3Credentials(SECRET), Error, "aws_access_key_id");
+
+  assert(!error.message.includes(SECRET));
+});
+
+Deno.test("parseS3Credentials() rejects an empty secret key", () => {
+  const text = "aws_access_key_id = id\naws_secret_access_key =";
+
+  assertThrows(() => parseS3Credentials(text), Error, "aws_secret_access_key");
+});
+
+Deno.test("parseS3Credentials() rejects several profiles without a default, and quotes no secret", () => {
+  const error = assertThrows(() => parseS3Credentials(`[a]\n${KEY_LINES}[b]\n${KEY_LINES}`), Error, "[default]");
+
+  assert(!error.message.includes(SECRET));
 });

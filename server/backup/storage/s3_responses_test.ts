@@ -1,4 +1,6 @@
-// Tests the S3 store with responses that a healthy server never sends. tests/install/s3_test.ts uses a real one.
+// Tests the S3 store against a fake server, mostly with responses that a healthy one never sends. The store skips the
+// pauses between its attempts. tests/install/s3_test.ts uses a real server.
+
 import { assertEquals, assertRejects } from "@std/assert";
 import { createHash } from "node:crypto";
 import { pollUntil, systemClock } from "../../../base/mod.ts";
@@ -9,9 +11,8 @@ import { REPOSITORY } from "../../../tests/wording/patterns/repository.ts";
 import { MAX_TRANSFER_BYTES } from "./object_names.ts";
 import { createS3Store, type S3StoreOptions } from "./s3.ts";
 
-const httpStatusMessage = (status: number): string => `returned HTTP ${status}`;
+const MAX_ATTEMPTS = 5;
 const NOT_S3 = "valid S3 response";
-
 const POLLING = { clock: systemClock(), timeoutMs: 120_000, everyMs: 10 };
 
 /** Starts a fake S3 server. */
@@ -43,43 +44,99 @@ function openStore(
   }, clock);
 }
 
-Deno.test("an unexpected response fails the call, which is retried only if the failure is transient", async () => {
-  type Case = [
-    call: "create" | "read" | "remove" | "list",
-    status: number,
-    body: string,
-    error: string,
-    attempts: number,
-  ];
-  const cases: Case[] = [
-    ["create", 409, "", httpStatusMessage(409), 5],
-    ["create", 429, "", httpStatusMessage(429), 5],
-    ["create", 503, "<Code>SlowDown</Code>", "503 SlowDown", 5],
-    ["create", 400, "<Code>RequestTimeout</Code>", "RequestTimeout", 5],
-    ["create", 501, "<Code>NotImplemented</Code>", "If-None-Match", 1],
-    ["create", 400, "<Code>KMS.DisabledException</Code>", "check s3_kms_key", 1],
-    ["read", 403, "<Code>InvalidObjectState</Code>", "archival storage class", 1],
-    ["create", 200, "<html>", NOT_S3, 1],
-    ["read", 307, "", "returned a redirect", 1],
-    ["read", 404, "<html>", httpStatusMessage(404), 1],
-    ["read", 200, "x".repeat(MAX_TRANSFER_BYTES + 1), REPOSITORY.objectTooLarge, 1],
-    ["remove", 404, "<html>", httpStatusMessage(404), 1],
-    ["list", 200, "<IsTruncated>false</IsTruncated>", NOT_S3, 1],
-    ["list", 200, "<IsTruncated>true</IsTruncated></ListBucketResult>", NOT_S3, 1],
-  ];
+function uploadAccepted(): Response {
+  return new Response("", { headers: { etag: '"1"' } });
+}
 
-  for (const [call, status, body, expected, attempts] of cases) {
-    let requests = 0;
-    await using server = serve(() => {
-      requests += 1;
-      return new Response(body, { status, headers: { location: "/moved" } });
-    });
-    using store = openStore(server);
+interface Failure {
+  readonly name: string;
+  readonly call: "create" | "read" | "remove" | "list";
+  readonly status: number;
+  readonly body?: string;
+  /** A part of the expected error message. */
+  readonly error: string;
+}
 
-    await assertRejects(() => store[call]("a", new Uint8Array(1)), Error, expected);
-    assertEquals(requests, attempts, expected);
-  }
-});
+/** Calls a server that always gives this response, and asserts the error. Returns the number of requests. */
+async function attemptsUntil({ call, status, body = "", error }: Failure): Promise<number> {
+  let requests = 0;
+  await using server = serve(() => {
+    requests += 1;
+    return new Response(body, { status, headers: { location: "/moved" } });
+  });
+  using store = openStore(server);
+
+  await assertRejects(() => store[call]("a", new Uint8Array(1)), Error, error);
+  return requests;
+}
+
+const TRANSIENT_FAILURES: readonly Failure[] = [
+  { name: "a conflict", call: "create", status: 409, error: "returned HTTP 409" },
+  { name: "too many requests", call: "create", status: 429, error: "returned HTTP 429" },
+  { name: "SlowDown", call: "create", status: 503, body: "<Code>SlowDown</Code>", error: "503 SlowDown" },
+  { name: "RequestTimeout", call: "create", status: 400, body: "<Code>RequestTimeout</Code>", error: "RequestTimeout" },
+];
+
+for (const failure of TRANSIENT_FAILURES) {
+  Deno.test(`${failure.call}() is retried after ${failure.name}`, async () => {
+    assertEquals(await attemptsUntil(failure), MAX_ATTEMPTS);
+  });
+}
+
+const PERMANENT_FAILURES: readonly Failure[] = [
+  {
+    name: "a server without conditional writes",
+    call: "create",
+    status: 501,
+    body: "<Code>NotImplemented</Code>",
+    error: "If-None-Match",
+  },
+  {
+    name: "a disabled KMS key",
+    call: "create",
+    status: 400,
+    body: "<Code>KMS.DisabledException</Code>",
+    error: "check s3_kms_key",
+  },
+  { name: "a web page", call: "create", status: 200, body: "<html>", error: NOT_S3 },
+  {
+    name: "an object in an archival storage class",
+    call: "read",
+    status: 403,
+    body: "<Code>InvalidObjectState</Code>",
+    error: "archival storage class",
+  },
+  { name: "a redirect", call: "read", status: 307, error: "returned a redirect" },
+  { name: "a 404 that is not from S3", call: "read", status: 404, body: "<html>", error: "returned HTTP 404" },
+  {
+    name: "an oversized object",
+    call: "read",
+    status: 200,
+    body: "x".repeat(MAX_TRANSFER_BYTES + 1),
+    error: REPOSITORY.objectTooLarge,
+  },
+  { name: "a 404 that is not from S3", call: "remove", status: 404, body: "<html>", error: "returned HTTP 404" },
+  {
+    name: "a listing without its closing tag",
+    call: "list",
+    status: 200,
+    body: "<IsTruncated>false</IsTruncated>",
+    error: NOT_S3,
+  },
+  {
+    name: "a truncated listing without a continuation token",
+    call: "list",
+    status: 200,
+    body: "<IsTruncated>true</IsTruncated></ListBucketResult>",
+    error: NOT_S3,
+  },
+];
+
+for (const failure of PERMANENT_FAILURES) {
+  Deno.test(`${failure.call}() fails at once on ${failure.name}`, async () => {
+    assertEquals(await attemptsUntil(failure), 1);
+  });
+}
 
 Deno.test("a small upload times out on an unresponsive server while a large one is still allowed to run", async () => {
   const clock = createSkippingClock();
@@ -88,21 +145,21 @@ Deno.test("a small upload times out on an unresponsive server while a large one 
   await using server = serve(async () => {
     requests += 1;
     await respond.promise;
-    return new Response("", { headers: { etag: '"1"' } });
+    return uploadAccepted();
   });
   using store = openStore(server, {}, clock);
 
   const large = store.create("large", new Uint8Array(4_000_000));
-  const small = assertRejects(() => store.create("small", new Uint8Array(1)), Error, "the request timed out");
-
-  // Time out both attempts of the small upload, which are the second and third requests.
+  const smallTimedOut = assertRejects(() => store.create("small", new Uint8Array(1)), Error, "the request timed out");
+  // The small upload has two attempts, which are the second and third requests. Only it has a timeout within a minute.
   for (const count of [2, 3]) {
     await pollUntil(() => requests >= count || null, POLLING);
     clock.expire(60_000);
   }
+  await smallTimedOut.finally(respond.resolve);
 
-  await small.finally(respond.resolve);
-  assertEquals([await large, requests], ["created", 3]);
+  assertEquals(await large, "created");
+  assertEquals(requests, 3);
 });
 
 Deno.test("aborting the signal fails a call to S3 with the signal's reason", async () => {
@@ -135,37 +192,57 @@ Deno.test("an S3 server is trusted only with its CA", () =>
     const endpoint = `https://127.0.0.1:${server.addr.port}`;
 
     using withoutCa = openStore(server, { endpoint });
+    using withCa = openStore(server, { endpoint, caCerts: [await Deno.readTextFile(authority.ca)] });
+
     await assertRejects(() => withoutCa.read("a"), Error, "is not trusted");
-    using store = openStore(server, { endpoint, caCerts: [await Deno.readTextFile(authority.ca)] });
-    assertEquals((await store.read("a"))?.length, 1);
+    assertEquals(await withCa.read("a"), new TextEncoder().encode("x"));
   }));
 
-Deno.test("an upload has a checksum and encryption headers, and a storage class if it is large or a probe", async () => {
+// The cheaper storage classes bill every object as at least 128 KiB.
+const LARGE = new Uint8Array(200_000);
+const SMALL = new Uint8Array(1000);
+
+/** Uploads an object with KMS encryption and the storage class GLACIER_IR configured. Returns the request's headers. */
+async function headersOfUpload(key: string, bytes: Uint8Array<ArrayBuffer>): Promise<Headers> {
   let headers = new Headers();
   await using server = serve((request) => {
     headers = new Headers(request.headers);
-    return new Response("", { headers: { etag: '"1"' } });
+    return uploadAccepted();
   });
   using store = openStore(server, {
     storage: { s3Encryption: "aws:kms", s3KmsKey: "alias/a", s3StorageClass: "GLACIER_IR" },
   });
-  const names = ["checksum-sha256", "server-side-encryption", "server-side-encryption-aws-kms-key-id", "storage-class"];
-  for (
-    const [key, size, storageClass] of [
-      ["a/base/b/0", 200_000, "GLACIER_IR"],
-      ["a/wal/b", 200_000, "GLACIER_IR"],
-      ["a/wal/c", 1000, null],
-      ["probes/a", 1, "GLACIER_IR"],
-    ] as const
-  ) {
-    const bytes = new Uint8Array(size);
-    await store.create(key, bytes);
+  await store.create(key, bytes);
+  return headers;
+}
 
-    const checksum = createHash("sha256").update(bytes).digest("base64");
-    assertEquals(
-      names.map((name) => headers.get(`x-amz-${name}`)),
-      [checksum, "aws:kms", "alias/a", storageClass],
-      key,
-    );
+Deno.test("every upload has a checksum and the configured encryption", async () => {
+  const objects = { "a/base/b/0": LARGE, "a/wal/b": LARGE, "a/wal/c": SMALL, "probes/a": SMALL };
+  for (const [key, bytes] of Object.entries(objects)) {
+    const headers = await headersOfUpload(key, bytes);
+
+    assertEquals(headers.get("x-amz-checksum-sha256"), createHash("sha256").update(bytes).digest("base64"), key);
+    assertEquals(headers.get("x-amz-server-side-encryption"), "aws:kms", key);
+    assertEquals(headers.get("x-amz-server-side-encryption-aws-kms-key-id"), "alias/a", key);
   }
+});
+
+Deno.test("a large upload has the configured storage class", async () => {
+  const ofBackup = await headersOfUpload("a/base/b/0", LARGE);
+  const ofWal = await headersOfUpload("a/wal/b", LARGE);
+
+  assertEquals(ofBackup.get("x-amz-storage-class"), "GLACIER_IR");
+  assertEquals(ofWal.get("x-amz-storage-class"), "GLACIER_IR");
+});
+
+Deno.test("a small upload has no storage class", async () => {
+  const headers = await headersOfUpload("a/wal/c", SMALL);
+
+  assertEquals(headers.get("x-amz-storage-class"), null);
+});
+
+Deno.test("the tiny upload that tests a repository has the configured storage class", async () => {
+  const headers = await headersOfUpload("probes/a", new Uint8Array(1));
+
+  assertEquals(headers.get("x-amz-storage-class"), "GLACIER_IR");
 });
