@@ -1,3 +1,5 @@
+// pgraft keeps the rules of pg_hba.conf as a list with a name for each.
+
 import { assertEquals, assertThrows } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -5,30 +7,44 @@ import { changeHbaRules, findUnroutableRules, type UnroutableRule } from "./hba.
 
 const assertWording = wordingOf(import.meta.url);
 
-/** Two rules: "a" is `host a`, and "b" is `host b`. */
-const CURRENT = ["a", "b"].map((name) => ({ name, rule: `host ${name}` }));
+const RULE_A = { name: "a", rule: "host a" };
+const RULE_B = { name: "b", rule: "host b" };
+const RULE_C = { name: "c", rule: "host c" };
 
-/** Applies an edit to `CURRENT`, where null removes a rule. Returns the result as "name=rule,…". */
-function edit(rules: Record<string, string | null>, order: string[] = []): string {
-  return changeHbaRules(CURRENT, { kind: "edit", rules, order }).map(({ name, rule }) => `${name}=${rule}`).join();
+/** Edits the list of `RULE_A` and `RULE_B`. Null removes a rule, and `order` names the rules that go first. */
+function edit(
+  rules: Record<string, string | null>,
+  { order = [] }: { order?: string[] } = {},
+): ReturnType<typeof changeHbaRules> {
+  return changeHbaRules([RULE_A, RULE_B], { kind: "edit", rules, order });
+}
+
+function refusalOf(...change: Parameters<typeof edit>): string {
+  return assertThrows(() => edit(...change), Problem).message;
 }
 
 Deno.test("changeHbaRules() keeps the position of a changed rule", () => {
-  assertEquals(edit({ a: "host x" }), "a=host x,b=host b");
+  assertEquals(edit({ a: "host x" }), [{ name: "a", rule: "host x" }, RULE_B]);
 });
 
-Deno.test("changeHbaRules() appends a new rule, unless an order is given", () => {
-  assertEquals(edit({ a: null, c: "host c" }), "b=host b,c=host c");
-  assertEquals(edit({ c: "host c" }, ["c"]), "c=host c,a=host a,b=host b");
+Deno.test("changeHbaRules() appends a new rule, even if another is removed", () => {
+  assertEquals(edit({ a: null, c: "host c" }), [RULE_B, RULE_C]);
 });
 
-Deno.test("changeHbaRules() rejects unknown names, and any text that is not exactly one rule", async (t) => {
-  const refusalOf = (...change: Parameters<typeof edit>): string =>
-    assertThrows(() => edit(...change), Problem).message;
+Deno.test("changeHbaRules() puts the rules of a given order first", () => {
+  assertEquals(edit({ c: "host c" }, { order: ["c"] }), [RULE_C, RULE_A, RULE_B]);
+});
+
+Deno.test("changeHbaRules() rejects an unknown or invalid name", async (t) => {
   await assertWording(t, {
     "removing an unknown rule": refusalOf({ c: null }),
-    "ordering an unknown rule": refusalOf({}, ["c"]),
+    "ordering an unknown rule": refusalOf({}, { order: ["c"] }),
     "a backslash in the name": refusalOf({ "c\\": "host c" }),
+  });
+});
+
+Deno.test("changeHbaRules() rejects any text that is not exactly one rule", async (t) => {
+  await assertWording(t, {
     "an include": refusalOf({ c: "include other.conf" }),
     "two lines": refusalOf({ c: "host c\nhost d" }),
     "a continuation": refusalOf({ c: "host c \\" }),
@@ -36,60 +52,128 @@ Deno.test("changeHbaRules() rejects unknown names, and any text that is not exac
   });
 });
 
+// A router forwards clients to PostgreSQL, which then sees the router's address instead of the client's. A rule is
+// unroutable if its clients would be rejected that way.
+
+const ROUTERS = ["10.0.0.1", "10.0.0.2"];
+/** Admits an application that is not in the routers' network. */
 const APPLICATION = "host shop app 10.1.0.5/32 md5";
 const LOCALHOST = "host all all 127.0.0.1/32 md5";
 
-/** Names the rules r0, r1 and so on, and checks them for routers at the given addresses. */
+/** Names the rules r0, r1 and so on, and checks them for routers that terminate TLS. */
 function findUnroutable(
   lines: readonly string[],
-  routers: readonly string[],
-  passthroughName: string | null = null,
+  { routers = ROUTERS, passthroughName = null }: { routers?: string[]; passthroughName?: string | null } = {},
 ): UnroutableRule[] {
   const rules = lines.map((rule, index) => ({ name: `r${index}`, rule }));
   return findUnroutableRules(rules, routers, { tls: "terminate", passthroughName });
 }
 
-Deno.test("findUnroutableRules() reports a rule whose clients would be rejected through a router", () => {
-  // "r1:2" means that the second rule is reported, with two commands that add a rule for a router.
-  const cases: [rules: string[], reported: string][] = [
-    [["hostssl all all all scram-sha-256"], ""],
-    [["host all all samenet md5"], ""],
-    [["host all all 0.0.0.0/0 md5", "host all all ::/0 md5"], ""],
-    [[LOCALHOST, APPLICATION], "r1:2"],
-    [[LOCALHOST, APPLICATION, "hostssl shop app 10.0.0.0/24 md5"], ""],
-    [[APPLICATION, "host shop app 10.0.0.1/32 md5"], "r0:1,r1:1"],
-    [["host shop,crm app 10.1.0.5/32 md5", "host shop app 10.0.0.0/24 md5"], "r0:2"],
-    [[APPLICATION, "host all all all reject"], "r0:2"],
-    [["host all all all reject", APPLICATION], ""],
-    [[APPLICATION, "host all all 10.0.0.0/24 trust"], "r0:0"],
-    [[LOCALHOST, "host replication all 10.2.0.0/16 md5"], "r0:2"],
-    [["host all all app.example.com md5"], "r0:0"],
-    [["host all all 10.1.0.5/32 ident"], "r0:0"],
-    [["hostssl all all all cert"], "r0:0"],
-    [["host all all 10.1.0.5/32 trust"], "r0:0"],
-    [["host sameuser all 10.1.0.5/32 md5"], "r0:2"],
-  ];
-  for (const [lines, expected] of cases) {
-    const found = findUnroutable(lines, ["10.0.0.1", "10.0.0.2"]);
-    assertEquals(found.map(({ name, commands }) => `${name}:${commands.length}`).join(), expected, lines.join("; "));
-  }
+interface Case {
+  readonly name: string;
+  readonly rules: string[];
+  /** The unroutable rules, each with the number of suggested commands. A command admits one router. */
+  readonly expected: Record<string, number>;
+}
+
+const CASES: readonly Case[] = [
+  { name: "accepts a rule for all addresses", rules: ["hostssl all all all scram-sha-256"], expected: {} },
+  { name: "accepts a rule for the server's own network", rules: ["host all all samenet md5"], expected: {} },
+  {
+    name: "accepts rules for all of IPv4 and IPv6",
+    rules: ["host all all 0.0.0.0/0 md5", "host all all ::/0 md5"],
+    expected: {},
+  },
+  {
+    name: "accepts a rule if another admits the routers",
+    rules: [LOCALHOST, APPLICATION, "hostssl shop app 10.0.0.0/24 md5"],
+    expected: {},
+  },
+  {
+    name: "ignores a rule that an earlier reject hides",
+    rules: ["host all all all reject", APPLICATION],
+    expected: {},
+  },
+  {
+    name: "reports an application's rule, but not that for localhost",
+    rules: [LOCALHOST, APPLICATION],
+    expected: { r1: 2 },
+  },
+  {
+    name: "reports a rule before a final reject",
+    rules: [APPLICATION, "host all all all reject"],
+    expected: { r0: 2 },
+  },
+  { name: "reports a rule for sameuser", rules: ["host sameuser all 10.1.0.5/32 md5"], expected: { r0: 2 } },
+  {
+    name: "reports a rule if the routers are admitted to only one of its databases",
+    rules: ["host shop,crm app 10.1.0.5/32 md5", "host shop app 10.0.0.0/24 md5"],
+    expected: { r0: 2 },
+  },
+  {
+    name: "reports the rule for localhost if the only other is for replication",
+    rules: [LOCALHOST, "host replication all 10.2.0.0/16 md5"],
+    expected: { r0: 2 },
+  },
+  {
+    name: "suggests a command only for the router that is not admitted",
+    rules: [APPLICATION, "host shop app 10.0.0.1/32 md5"],
+    expected: { r0: 1, r1: 1 },
+  },
+  {
+    name: "suggests nothing if the routers already match a trust rule",
+    rules: [APPLICATION, "host all all 10.0.0.0/24 trust"],
+    expected: { r0: 0 },
+  },
+  { name: "suggests nothing for a host name", rules: ["host all all app.example.com md5"], expected: { r0: 0 } },
+  {
+    name: "suggests nothing for ident, which would see the router's OS user",
+    rules: ["host all all 10.1.0.5/32 ident"],
+    expected: { r0: 0 },
+  },
+  {
+    name: "suggests nothing for a client certificate, which ends at the router",
+    rules: ["hostssl all all all cert"],
+    expected: { r0: 0 },
+  },
+  {
+    name: "suggests nothing for trust, which would admit all users of a router's host",
+    rules: ["host all all 10.1.0.5/32 trust"],
+    expected: { r0: 0 },
+  },
+];
+
+for (const { name, rules, expected } of CASES) {
+  Deno.test(`findUnroutableRules() ${name}`, () => {
+    const unroutable = findUnroutable(rules);
+
+    assertEquals(unroutable.map(({ name, commands }) => [name, commands.length]), Object.entries(expected));
+  });
+}
+
+Deno.test("findUnroutableRules() accepts a client certificate if TLS is passed through", () => {
+  const unroutable = findUnroutable(["hostssl all all all cert"], {
+    routers: ["10.0.0.1"],
+    passthroughName: "passthrough",
+  });
+
+  assertEquals(unroutable, []);
 });
 
-Deno.test("findUnroutableRules() accepts certificate authentication if TLS is passed through", () => {
-  assertEquals(findUnroutable(["hostssl all all all cert"], ["10.0.0.1"], "passthrough"), []);
+Deno.test("findUnroutableRules() treats routers on any loopback address as localhost", () => {
+  assertEquals(findUnroutable([LOCALHOST], { routers: ["127.0.0.2", "127.0.0.3"] }), []);
 });
 
-Deno.test("findUnroutableRules() reports nothing if the routers are on loopback, or if there are none", () => {
-  assertEquals(findUnroutable([LOCALHOST], ["127.0.0.2", "127.0.0.3"]), []);
-  assertEquals(findUnroutable([APPLICATION], []), []);
+Deno.test("findUnroutableRules() reports nothing without routers", () => {
+  assertEquals(findUnroutable([APPLICATION], { routers: [] }), []);
 });
 
-Deno.test("the suggested rule for a router admits the same logins, and hides passwords", () => {
-  assertEquals(
-    findUnroutable(['host shop,"all" app 10.1.0.5 255.255.255.255 ldap ldapbindpasswd=s3cret'], ["fd00::1"])[0]
-      ?.commands,
-    [
-      `pgraft ctl config hba add r0_fd00..1 'host shop,"all" app fd00::1/128 ldap OPTIONS' --before r0`,
-    ],
-  );
+Deno.test("findUnroutableRules() suggests the same rule for the router's address, without its secret options", () => {
+  const rule = 'host shop,"all" app 10.1.0.5 255.255.255.255 ldap ldapbindpasswd=s3cret';
+
+  const [unroutable] = findUnroutable([rule], { routers: ["fd00::1"] });
+
+  assertEquals(unroutable?.commands, [
+    `pgraft ctl config hba add r0_fd00..1 'host shop,"all" app fd00::1/128 ldap OPTIONS' --before r0`,
+  ]);
 });

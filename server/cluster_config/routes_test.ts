@@ -1,4 +1,4 @@
-import { assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
@@ -41,18 +41,29 @@ async function getAs(path: string, permission: Permission): Promise<string> {
 }
 
 for (const path of ["/v1/config", "/v1/config/history"]) {
-  Deno.test(`GET ${path} shows parameter names to every reader, and values only to administrators`, async () => {
-    for (const permission of ["read", "operate", "administer"] as const) {
+  Deno.test(`GET ${path} shows an administrator the values of parameters`, async () => {
+    const text = await getAs(path, "administer");
+
+    assertStringIncludes(text, "archive_command");
+    assertStringIncludes(text, SECRET);
+  });
+
+  for (const permission of ["read", "operate"] as const) {
+    Deno.test(`GET ${path} shows only the names of parameters with the permission to ${permission}`, async () => {
       const text = await getAs(path, permission);
 
-      assertEquals(text.includes("archive_command"), true, permission);
-      assertEquals(text.includes(SECRET), permission === "administer", permission);
-    }
-  });
+      assertStringIncludes(text, "archive_command");
+      assert(!text.includes(SECRET));
+    });
+  }
 }
 
-Deno.test("formatConfigAuthor() always includes the authenticated caller", () => {
-  const identity: CallerIdentity = { caller: "token deploy", permission: "administer" };
-  assertEquals(formatConfigAuthor(identity, ""), "token deploy");
-  assertEquals(formatConfigAuthor(identity, "alice"), "alice (token deploy)");
+const DEPLOY_TOKEN: CallerIdentity = { caller: "token deploy", permission: "administer" };
+
+Deno.test("formatConfigAuthor() names the authenticated caller if no author is given", () => {
+  assertEquals(formatConfigAuthor(DEPLOY_TOKEN, ""), "token deploy");
+});
+
+Deno.test("formatConfigAuthor() adds the authenticated caller to a given author", () => {
+  assertEquals(formatConfigAuthor(DEPLOY_TOKEN, "alice"), "alice (token deploy)");
 });

@@ -1,3 +1,6 @@
+// A node reports its "trouble": why its PostgreSQL is not simply running. The status shows that as a code and a text.
+// Here, node 2 (paris) reports, and node 1 (berlin) is the primary.
+
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { addConfig } from "../../pg/cluster/mod.ts";
 import { type AgentReport, reportOf } from "../../pg/policy/mod.ts";
@@ -9,41 +12,54 @@ const assertWording = wordingOf(import.meta.url);
 
 const STATE = openState({ members: membersById(member(1, { name: "berlin" }), member(2, { name: "paris" })) });
 
-Deno.test("a report's error code is postgresql_unresponsive only for an error, and its text names members", async (t) => {
-  const cases: [patch: Partial<AgentReport>, code: string][] = [
-    [{ trouble: { kind: "unreached", member: 1 } }, "error"],
-    [{ trouble: { kind: "error", text: "No answer" }, isUnanswered: true }, "postgresql_unresponsive"],
-    [{ trouble: { kind: "catching_up", member: 1 }, isUnanswered: true }, "in_progress"],
-    [{ trouble: { kind: "kept_stopped" } }, "stopped_by_operator"],
-  ];
+// `isUnanswered` means that PostgreSQL does not respond.
+const CASES: { name: string; fields: Partial<AgentReport>; code: string }[] = [
+  { name: "an unreachable primary is an error", fields: { trouble: { kind: "unreached", member: 1 } }, code: "error" },
+  {
+    name: "an error while PostgreSQL does not respond has its own code",
+    fields: { trouble: { kind: "error", text: "No answer" }, isUnanswered: true },
+    code: "postgresql_unresponsive",
+  },
+  {
+    name: "catching up is progress, even while PostgreSQL does not respond",
+    fields: { trouble: { kind: "catching_up", member: 1 }, isUnanswered: true },
+    code: "in_progress",
+  },
+  {
+    name: "a stop by an operator has its own code",
+    fields: { trouble: { kind: "kept_stopped" } },
+    code: "stopped_by_operator",
+  },
+];
 
-  const texts: Record<string, string | null> = {};
-  for (const [patch, code] of cases) {
-    const agentReport = report(2, patch);
+for (const { name, fields, code } of CASES) {
+  Deno.test(name, async (t) => {
+    const agentReport = report(2, fields);
+
     assertEquals(troubleCodeOf(agentReport), code);
-    texts[code] = troubleTextOf(STATE, agentReport);
-  }
-  await assertWording(t, texts);
+    await assertWording(t, troubleTextOf(STATE, agentReport));
+  });
+}
+
+/** The text for what node 2 observes, in a cluster with a parameter whose value "berlin" is also node 1's name. */
+function troubleTextFor(observed: Parameters<typeof testView>[1]): string {
+  const cluster = { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 0 } as const;
+  const config = { cluster, parameters: { "app.city": "berlin" }, hba: [], author: "", comment: "", atMs: 0 };
+  const state = { ...addConfig(STATE, config), rules: [] };
+  const agentReport = report(2, reportOf(state, testView(2, observed)));
+  return troubleTextOf(state, agentReport) ?? "";
+}
+
+Deno.test("a parameter's value is redacted from an error message", () => {
+  const text = troubleTextFor({ failedSteps: 1, stepError: "invalid value: berlin" });
+
+  assertEquals(text, "invalid value: …");
 });
 
-Deno.test("a parameter's value is redacted from an error message, but not from other status texts", async (t) => {
-  const cluster = { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 0 } as const;
-  // The value is also the name of node 1.
-  const state = addConfig(STATE, {
-    cluster,
-    parameters: { "app.city": "berlin" },
-    hba: [],
-    author: "",
-    comment: "",
-    atMs: 0,
-  });
+Deno.test("a parameter's value is not redacted from pgraft's own status texts", async (t) => {
+  // Node 2 has no data yet, and has not heard from the node that it would clone.
+  const text = troubleTextFor({ data: { kind: "empty" }, saved: { incarnation: null }, source: "unheard" });
 
-  const [errorText, statusText] = [
-    testView(2, { failedSteps: 1, stepError: "invalid value: berlin" }),
-    testView(2, { data: { kind: "empty" }, saved: { incarnation: null }, source: "unheard" }),
-  ].map((view) => troubleTextOf({ ...state, rules: [] }, report(2, reportOf({ ...state, rules: [] }, view))));
-
-  assertEquals(errorText, "invalid value: …");
-  assertStringIncludes(statusText ?? "", "berlin");
-  await assertWording(t, statusText);
+  assertStringIncludes(text, "berlin");
+  await assertWording(t, text);
 });

@@ -1,90 +1,169 @@
-// Tests the HTTP API of the replicated log.
+// Tests the HTTP API of the replicated log, to which applications append entries. Indexes count from 1.
 //
 // `withNode()` starts a single node without PostgreSQL, and `ask()` sends it an HTTP request.
 
 import { assertEquals, assertMatch } from "@std/assert";
-import { withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { type ApiTestNode, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { HTTP_API } from "../../tests/wording/patterns/http_api.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("entries get consecutive indexes, and are read singly and in ranges", (t) =>
+/** Text, bytes that are not UTF-8, and an empty entry. */
+const TEXT_ENTRY = { index: 1, data: "büß" };
+const BINARY_ENTRY = { index: 2, data_base64: btoa("\xff\0") };
+const EMPTY_ENTRY = { index: 3, data: "" };
+const ENTRIES = [TEXT_ENTRY, BINARY_ENTRY, EMPTY_ENTRY];
+const BOUNDS = { first_index: 1, last_index: 3 };
+
+/** Runs a test with a node whose log has `ENTRIES`. */
+function withEntries(run: (node: ApiTestNode) => Promise<void>): Promise<void> {
+  return withNode(async (node) => {
+    for (const { index: _index, ...content } of ENTRIES) await node.ask("POST", "/v1/log", content);
+    await run(node);
+  });
+}
+
+Deno.test("appended entries get consecutive indexes", () =>
   withNode(async ({ ask }) => {
-    const bytes = btoa("\xff\0");
-    const first = await ask("POST", "/v1/log", { data: "büß" });
+    for (const { index, ...content } of ENTRIES) {
+      const { status, body } = await ask("POST", "/v1/log", content);
 
-    assertEquals([first.status, first.body], [201, { index: 1 }]);
-
-    const second = await ask("POST", "/v1/log", { data_base64: bytes });
-    assertEquals(second.body, { index: 2 });
-    assertEquals((await ask("POST", "/v1/log", { data: "" })).body, { index: 3 });
-
-    const entries = [{ index: 1, data: "büß" }, { index: 2, data_base64: bytes }, { index: 3, data: "" }];
-    for (const entry of entries) {
-      for (const query of ["", "?stale=true"]) {
-        const read = await ask("GET", `/v1/log/${entry.index}${query}`);
-        assertEquals([read.status, read.body], [200, entry]);
-      }
+      assertEquals(status, 201);
+      assertEquals(body, { index });
     }
-
-    const bounds = { first_index: 1, last_index: 3 };
-    assertEquals((await ask("GET", "/v1/log")).body, { entries, ...bounds });
-    assertEquals((await ask("GET", "/v1/log?from=2&limit=1")).body, { entries: entries.slice(1, 2), ...bounds });
-    assertEquals((await ask("GET", "/v1/log?from=4&stale=true")).body, { entries: [], ...bounds });
-
-    const missing = await ask("GET", "/v1/log/4");
-    assertEquals(missing.status, 404);
-    await assertWording(t, missing.body.detail);
-    assertEquals([missing.body.first_index, missing.body.last_index], [1, 3]);
   }));
+
+// A stale read is answered from the node's own copy, without asking the leader.
+for (const [kind, query] of Object.entries({ "a read": "", "a stale read": "?stale=true" })) {
+  Deno.test(`${kind} returns an entry as it was appended`, () =>
+    withEntries(async ({ ask }) => {
+      for (const entry of ENTRIES) {
+        const { status, body } = await ask("GET", `/v1/log/${entry.index}${query}`);
+
+        assertEquals(status, 200);
+        assertEquals(body, entry);
+      }
+    }));
+}
+
+Deno.test("a read of a missing entry fails with the bounds of the log", (t) =>
+  withEntries(async ({ ask }) => {
+    const { status, body } = await ask("GET", "/v1/log/4");
+
+    assertEquals(status, 404);
+    assertEquals(body.first_index, 1);
+    assertEquals(body.last_index, 3);
+    await assertWording(t, body.detail);
+  }));
+
+Deno.test("a range has all entries by default", () =>
+  withEntries(async ({ ask }) => {
+    const { body } = await ask("GET", "/v1/log");
+
+    assertEquals(body, { entries: ENTRIES, ...BOUNDS });
+  }));
+
+Deno.test("a range is restricted by from and limit", () =>
+  withEntries(async ({ ask }) => {
+    const { body } = await ask("GET", "/v1/log?from=2&limit=1");
+
+    assertEquals(body, { entries: [BINARY_ENTRY], ...BOUNDS });
+  }));
+
+Deno.test("a range after the last entry is empty", () =>
+  withEntries(async ({ ask }) => {
+    const { body } = await ask("GET", "/v1/log?from=4&stale=true");
+
+    assertEquals(body, { entries: [], ...BOUNDS });
+  }));
+
+const IDEMPOTENT = { "idempotency-key": "once" };
 
 Deno.test("an append that is repeated with its Idempotency-Key is applied once", () =>
   withNode(async ({ ask }) => {
-    const once = { "idempotency-key": "once" };
-    for (let n = 0; n < 3; n++) {
-      const answer = await ask("POST", "/v1/log", { data: "a" }, once);
-      assertEquals([answer.status, answer.body], [201, { index: 1 }]);
-    }
+    for (let attempt = 0; attempt < 3; attempt++) {
+      const { status, body } = await ask("POST", "/v1/log", { data: "a" }, IDEMPOTENT);
 
-    const reused = await ask("POST", "/v1/log", { data: "b" }, once);
-    assertEquals([reused.status, reused.body.code], [422, "key_reused"]);
+      assertEquals(status, 201);
+      assertEquals(body, { index: 1 });
+    }
     assertEquals((await ask("GET", "/v1/log")).body.last_index, 1);
   }));
 
-Deno.test("a wait returns when the entry exists, or times out", () =>
+Deno.test("an append that reuses an Idempotency-Key for other data is refused", () =>
   withNode(async ({ ask }) => {
-    const waiting = ask("GET", "/v1/log/wait?index=1");
-    await ask("POST", "/v1/log", { data: "a" });
-    const arrived = await waiting;
+    await ask("POST", "/v1/log", { data: "a" }, IDEMPOTENT);
 
-    assertEquals([arrived.status, arrived.body], [200, { index: 1, last_index: 1 }]);
-    assertEquals((await ask("GET", "/v1/log/wait?index=1&timeout_ms=0")).status, 200);
+    const { status, body } = await ask("POST", "/v1/log", { data: "b" }, IDEMPOTENT);
 
-    const late = await ask("GET", "/v1/log/wait?index=2&timeout_ms=1");
-    assertEquals([late.status, late.body.code, late.body.last_index], [504, "outcome_unknown", 1]);
+    assertEquals(status, 422);
+    assertEquals(body.code, "key_reused");
+    assertEquals((await ask("GET", "/v1/log")).body.last_index, 1);
   }));
 
-Deno.test("malformed requests of the log are refused, and name their field", () =>
+Deno.test("a wait returns when its entry is appended", () =>
   withNode(async ({ ask }) => {
-    const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
-      ["POST", "/v1/log", {}, /^data: either data or data_base64/],
-      ["POST", "/v1/log", { data: 1 }, /^data: /],
-      ["POST", "/v1/log", { data: "", data_base64: "" }, HTTP_API.mutuallyExclusive],
-      ["POST", "/v1/log", { data: "", more: 1 }, /more/],
-      ["GET", "/v1/log/0", undefined, /^index: /],
-      ["GET", "/v1/log/x", undefined, /^index: /],
-      ["GET", "/v1/log/99999999999999999", undefined, /^index: /],
-      ["GET", "/v1/log?from=0", undefined, /^from: /],
-      ["GET", "/v1/log?limit=0", undefined, /^limit: /],
-      ["GET", "/v1/log?limit=1001", undefined, /^limit: /],
-      ["GET", "/v1/log/wait", undefined, /^index: /],
-      ["GET", "/v1/log/wait?index=1&timeout_ms=60001", undefined, /^timeout_ms: /],
-    ];
+    const waiting = ask("GET", "/v1/log/wait?index=1");
 
-    for (const [method, path, body, detail] of cases) {
-      const answer = await ask(method, path, body);
-      assertEquals([answer.status, answer.body.code], [400, "bad_request"], path);
-      assertMatch(String(answer.body.detail), detail);
-    }
+    await ask("POST", "/v1/log", { data: "a" });
+
+    const { status, body } = await waiting;
+    assertEquals(status, 200);
+    assertEquals(body, { index: 1, last_index: 1 });
+  }));
+
+Deno.test("a wait for an existing entry returns at once", () =>
+  withEntries(async ({ ask }) => {
+    const { status } = await ask("GET", "/v1/log/wait?index=3&timeout_ms=0");
+
+    assertEquals(status, 200);
+  }));
+
+Deno.test("a wait times out if its entry does not arrive", () =>
+  withEntries(async ({ ask }) => {
+    const { status, body } = await ask("GET", "/v1/log/wait?index=4&timeout_ms=1");
+
+    assertEquals(status, 504);
+    assertEquals(body.code, "outcome_unknown");
+    assertEquals(body.last_index, 3);
+  }));
+
+/** Asserts that a response is the error for a malformed request, and that its text matches. */
+function assertBadRequest({ status, body }: Awaited<ReturnType<ApiTestNode["ask"]>>, detail: RegExp): void {
+  assertEquals(status, 400);
+  assertEquals(body.code, "bad_request");
+  assertMatch(String(body.detail), detail);
+}
+
+Deno.test("an append needs exactly one of data and data_base64", () =>
+  withNode(async ({ ask }) => {
+    assertBadRequest(await ask("POST", "/v1/log", {}), /^data: either data or data_base64/);
+    assertBadRequest(await ask("POST", "/v1/log", { data: "", data_base64: "" }), HTTP_API.mutuallyExclusive);
+  }));
+
+Deno.test("an append is refused with a mistyped or unknown field", () =>
+  withNode(async ({ ask }) => {
+    assertBadRequest(await ask("POST", "/v1/log", { data: 1 }), /^data: /);
+    assertBadRequest(await ask("POST", "/v1/log", { data: "", more: 1 }), /more/);
+  }));
+
+Deno.test("an index must be a positive safe integer", () =>
+  withNode(async ({ ask }) => {
+    assertBadRequest(await ask("GET", "/v1/log/0"), /^index: /);
+    assertBadRequest(await ask("GET", "/v1/log/x"), /^index: /);
+    assertBadRequest(await ask("GET", "/v1/log/99999999999999999"), /^index: /);
+    assertBadRequest(await ask("GET", "/v1/log?from=0"), /^from: /);
+    assertBadRequest(await ask("GET", "/v1/log/wait"), /^index: /);
+  }));
+
+Deno.test("the limit of a range must be from 1 to 1000", () =>
+  withNode(async ({ ask }) => {
+    assertBadRequest(await ask("GET", "/v1/log?limit=0"), /^limit: /);
+    assertBadRequest(await ask("GET", "/v1/log?limit=1001"), /^limit: /);
+  }));
+
+Deno.test("the timeout of a wait must be at most a minute", () =>
+  withNode(async ({ ask }) => {
+    assertBadRequest(await ask("GET", "/v1/log/wait?index=1&timeout_ms=60001"), /^timeout_ms: /);
   }));
