@@ -1,5 +1,10 @@
+// A MemberCall runs a procedure on any member of the cluster, and turns a failure into a `Problem` (an API error).
+// A PeriodicMemberCall saves connections: each member broadcasts its own result, and is called only if it has not.
+// The tests run on node 1, whose only peer is node 2.
 import { assertEquals, assertRejects } from "@std/assert";
-import type { RaftStatus } from "../../raft/mod.ts";
+import { encodeJson } from "../../base/mod.ts";
+import type { MemberStatus } from "../../raft/mod.ts";
+import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { callPeersBy, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { Problem } from "./http/problem.ts";
@@ -8,65 +13,137 @@ import { MemberCall, PeriodicMemberCall } from "./member_call.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-Deno.test("a MemberCall that changes state is a conflict if the member forbids it, and otherwise has an unknown outcome", async (t) => {
-  const refusal = (code: string): Uint8Array =>
-    new TextEncoder().encode(JSON.stringify({ ok: false, code, detail: "" }));
-  const cases = [
-    // A member that is still starting responds like this.
-    { call: () => Promise.resolve(refusal("forbidden")), code: "conflict" },
-    { call: () => Promise.resolve(refusal("of_a_later_version")), code: "outcome_unknown" },
-    { call: () => Promise.reject(new Error("timeout")), code: "outcome_unknown" },
-  ];
+/** How long a broadcast result stays usable. */
+const MAX_AGE_MS = 5000;
+const OWN_ID = 1;
+const PEER: MemberStatus = {
+  id: 2,
+  incarnation: 1,
+  address: "b:7",
+  role: "voter",
+  matchIndex: null,
+  lastContactMs: null,
+  active: null,
+  gone: false,
+};
 
-  for (const { call, code } of cases) {
-    const status = { members: [{ id: 2, address: "b:7" }] } as unknown as RaftStatus;
-    const { node } = runOn(await idleNode(), { status: () => status });
-    callPeersBy(node, call);
-    const signal = new MemberCall(node, "signal", (_input: null) => null, { isChange: true });
+/** Creates a node without a network. `respond` supplies the peer's response to every call. */
+async function createNode(respond: () => Promise<object>): Promise<LocalNode> {
+  const { node } = runOn(await idleNode(), {});
+  node.otherMembers = () => [PEER];
+  callPeersBy(node, async () => encodeJson(await respond()));
+  return node;
+}
 
-    const problem = await assertRejects(() => signal.ask(2, null), Problem);
+/** Creates a call that changes state, so that it matters whether a failed one has run. */
+async function createChange(respond: () => Promise<object>): Promise<MemberCall<null, null>> {
+  return new MemberCall(await createNode(respond), "signal", (_input: null) => null, { isChange: true });
+}
 
-    assertEquals(problem.code, code);
-    await assertWording(t, problem.message);
-  }
+Deno.test("MemberCall reports a conflict if the peer forbids a change, as it does while starting", async (t) => {
+  const change = await createChange(() => Promise.resolve({ ok: false, code: "forbidden", detail: "" }));
+
+  const problem = await assertRejects(() => change.ask(PEER.id, null), Problem);
+
+  assertEquals(problem.code, "conflict");
+  await assertWording(t, problem.message);
 });
 
-const PERIOD_MS = 5000;
+Deno.test("MemberCall reports an unknown outcome if a change fails with an unknown error code", async (t) => {
+  const change = await createChange(() => Promise.resolve({ ok: false, code: "of_a_later_version", detail: "" }));
 
-Deno.test("a PeriodicMemberCall pushes its own result, and calls only a member that has pushed nothing recent", async () => {
-  let nowMs = 0;
-  let receive = (_answer: string, _from: number): void => {};
-  const sent: unknown[] = [];
-  const others = [{ id: 2 }];
-  const node = {
-    id: 1,
-    clock: { nowMs: () => nowMs, after: () => ({ cancel(): void {} }) },
-    otherMembers: () => others,
-    peers: {
-      define: () => () => Promise.resolve("called"),
-      defineNote(_name: string, handler: typeof receive): unknown {
-        receive = handler;
-        return (...note: unknown[]) => sent.push(note);
-      },
-    },
+  const problem = await assertRejects(() => change.ask(PEER.id, null), Problem);
+
+  assertEquals(problem.code, "outcome_unknown");
+  await assertWording(t, problem.message);
+});
+
+Deno.test("MemberCall reports an unknown outcome if a change gets no response", async (t) => {
+  const change = await createChange(() => Promise.reject(new Error("timeout")));
+
+  const problem = await assertRejects(() => change.ask(PEER.id, null), Problem);
+
+  assertEquals(problem.code, "outcome_unknown");
+  await assertWording(t, problem.message);
+});
+
+interface PeriodicFixture {
+  readonly call: PeriodicMemberCall<string>;
+  readonly sentBroadcasts: readonly { to: readonly unknown[]; result: unknown }[];
+  /** Delivers a broadcast from the peer. */
+  receiveBroadcast(result: string): void;
+  advanceClock(ms: number): void;
+}
+
+/** Creates a periodic call that returns "own result" on this node, and "called result" on the peer. */
+async function createPeriodicCall(): Promise<PeriodicFixture> {
+  const node = await createNode(() => Promise.resolve({ ok: true, value: "called result" }));
+  const clock = manualClock();
+  Object.assign(node, { clock });
+
+  // Broadcasts travel as "notes", the one-way messages between nodes. This intercepts both directions.
+  const sentBroadcasts: { to: readonly unknown[]; result: unknown }[] = [];
+  let receiveBroadcast = (_result: string): void => {};
+  node.peers.defineNote = <T>(_name: string, receive: (result: T, from: number) => void) => {
+    receiveBroadcast = (result) => receive(result as T, PEER.id);
+    return (to: readonly unknown[], result: T) => sentBroadcasts.push({ to, result });
   };
-  const periodicCall = new PeriodicMemberCall(
-    node as unknown as LocalNode,
-    "vitals",
-    () => Promise.resolve("own"),
-    PERIOD_MS,
-  );
 
-  assertEquals([await periodicCall.ask(1), await periodicCall.ask(2)], ["own", "called"]);
-  assertEquals(sent, [[others, "own"]]);
+  const call = new PeriodicMemberCall(node, "vitals", () => Promise.resolve("own result"), MAX_AGE_MS);
+  return { call, sentBroadcasts, receiveBroadcast, advanceClock: clock.pass };
+}
 
-  // A pushed result is used once.
-  receive("sent", 2);
-  nowMs += PERIOD_MS;
-  assertEquals([await periodicCall.ask(2), await periodicCall.ask(2)], ["sent", "called"]);
+Deno.test("PeriodicMemberCall computes this node's result locally", async () => {
+  const { call } = await createPeriodicCall();
 
-  // One that is older than the period is not used.
-  receive("old", 2);
-  nowMs += PERIOD_MS + 1;
-  assertEquals(await periodicCall.ask(2), "called");
+  const result = await call.ask(OWN_ID);
+
+  assertEquals(result, "own result");
+});
+
+Deno.test("PeriodicMemberCall broadcasts only this node's result", async () => {
+  const { call, sentBroadcasts } = await createPeriodicCall();
+
+  await call.ask(OWN_ID);
+  await call.ask(PEER.id);
+
+  assertEquals(sentBroadcasts, [{ to: [PEER], result: "own result" }]);
+});
+
+Deno.test("PeriodicMemberCall calls a peer that has broadcast nothing", async () => {
+  const { call } = await createPeriodicCall();
+
+  const result = await call.ask(PEER.id);
+
+  assertEquals(result, "called result");
+});
+
+Deno.test("PeriodicMemberCall uses a broadcast up to the maximum age", async () => {
+  const { call, receiveBroadcast, advanceClock } = await createPeriodicCall();
+  receiveBroadcast("broadcast result");
+  advanceClock(MAX_AGE_MS);
+
+  const result = await call.ask(PEER.id);
+
+  assertEquals(result, "broadcast result");
+});
+
+Deno.test("PeriodicMemberCall uses a broadcast only once", async () => {
+  const { call, receiveBroadcast } = await createPeriodicCall();
+  receiveBroadcast("broadcast result");
+  await call.ask(PEER.id);
+
+  const second = await call.ask(PEER.id);
+
+  assertEquals(second, "called result");
+});
+
+Deno.test("PeriodicMemberCall ignores a broadcast beyond the maximum age", async () => {
+  const { call, receiveBroadcast, advanceClock } = await createPeriodicCall();
+  receiveBroadcast("broadcast result");
+  advanceClock(MAX_AGE_MS + 1);
+
+  const result = await call.ask(PEER.id);
+
+  assertEquals(result, "called result");
 });

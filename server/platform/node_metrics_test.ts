@@ -1,9 +1,13 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+// Tests the Prometheus metrics of node 1, the Raft leader. Its peers are node 2, a connected witness (a member without
+// a database), and node 3, a learner that is down.
+import { assertEquals, assertGreater, assertNotMatch, assertStringIncludes } from "@std/assert";
 import type { Clock } from "../../base/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { checkExposition } from "../../tests/kits/server/observe/exposition.ts";
 import { NodeMetrics, type NodeMetricsOptions, PROPOSAL_OUTCOMES, SAMPLE_INTERVAL_MS } from "./node_metrics.ts";
 import type { PeersStats } from "./observe/raft_metrics.ts";
+
+const NO_LEADER = 0;
 
 const OTHER_MEMBER: MemberStatus = {
   id: 2,
@@ -89,13 +93,16 @@ function assertLines(text: string, lines: readonly string[]): void {
   for (const line of lines) assertStringIncludes(text, `\n${line}\n`);
 }
 
-Deno.test("a node's metrics show its Raft status at the time of the scrape", () => {
-  let status: RaftStatus | null = null;
-  const metrics = createMetrics({ status: () => status });
-  assertEquals(render(metrics).includes("pgraft_term"), false);
+Deno.test("a node's metrics omit the Raft status until there is one", () => {
+  const text = render(createMetrics({ status: () => null }));
 
-  status = STATUS;
-  assertLines(render(metrics), [
+  assertNotMatch(text, /pgraft_term/);
+});
+
+Deno.test("a node's metrics show its Raft status", () => {
+  const text = render(createMetrics());
+
+  assertLines(text, [
     'pgraft_node_info{id="1",name="node1",cluster="c",version="1.2.3"} 1',
     "pgraft_term 3",
     'pgraft_role{role="follower"} 0',
@@ -120,16 +127,29 @@ Deno.test("a node's metrics show its Raft status at the time of the scrape", () 
     'pgraft_member_active{peer="2"} 1',
     'pgraft_member_down{peer="3"} 1',
   ]);
+});
 
-  status = { ...STATUS, role: "follower", leaderId: 0 };
-  const text = render(metrics);
-  assertLines(text, [
+Deno.test("a node's metrics read the Raft status anew for each scrape", () => {
+  let status: RaftStatus | null = null;
+  const metrics = createMetrics({ status: () => status });
+  render(metrics);
+  status = STATUS;
+  assertLines(render(metrics), ["pgraft_is_leader 1"]);
+
+  status = { ...STATUS, role: "follower", leaderId: NO_LEADER };
+
+  assertLines(render(metrics), [
     'pgraft_role{role="follower"} 1',
     "pgraft_is_leader 0",
     "pgraft_leader_id 0",
     "pgraft_has_leader 0",
   ]);
-  assertEquals(text.includes('pgraft_member_match_index{peer="3"}'), false);
+});
+
+Deno.test("a node's metrics omit a match index that is unknown", () => {
+  const text = render(createMetrics());
+
+  assertNotMatch(text, /pgraft_member_match_index\{peer="3"\}/);
 });
 
 Deno.test("a node's metrics show the traffic with its peers", () => {
@@ -145,19 +165,20 @@ Deno.test("a node's metrics show the traffic with its peers", () => {
     'pgraft_peer_dropped_messages_total{peer="2"} 4',
     'pgraft_peer_received_messages_total{peer="2"} 77',
   ]);
-  assertEquals(text.includes('round_trip_seconds{peer="3"}'), false);
 });
 
-Deno.test("a node's metrics count the events of the Raft driver", () => {
+Deno.test("a node's metrics omit a round-trip time that is unknown", () => {
+  const text = render(createMetrics());
+
+  assertNotMatch(text, /round_trip_seconds\{peer="3"\}/);
+});
+
+Deno.test("a node's metrics measure writes to the Raft log", () => {
   const metrics = createMetrics();
-  const { observer } = metrics;
-  // The arguments are a count or size, and a duration in milliseconds.
-  observer.persisted?.(3, 1.5);
-  observer.persisted?.(2, 9000);
-  observer.applied?.(4, 250);
-  observer.committed?.(3);
-  observer.snapshotTaken?.(1000, 500);
-  observer.snapshotInstalled?.(2000);
+
+  for (const { entries, durationMs } of [{ entries: 3, durationMs: 1.5 }, { entries: 2, durationMs: 9000 }]) {
+    metrics.observer.persisted?.(entries, durationMs);
+  }
 
   assertLines(render(metrics), [
     "pgraft_persisted_entries_total 5",
@@ -165,10 +186,40 @@ Deno.test("a node's metrics count the events of the Raft driver", () => {
     'pgraft_persist_duration_seconds_bucket{le="0.002"} 1',
     'pgraft_persist_duration_seconds_bucket{le="8"} 1',
     "pgraft_persist_duration_seconds_count 2",
-    "pgraft_applied_entries_total 4",
-    "pgraft_apply_seconds_total 0.25",
+  ]);
+});
+
+Deno.test("a node's metrics measure applied entries", () => {
+  const metrics = createMetrics();
+  const entries = 4;
+  const durationMs = 250;
+
+  metrics.observer.applied?.(entries, durationMs);
+
+  assertLines(render(metrics), ["pgraft_applied_entries_total 4", "pgraft_apply_seconds_total 0.25"]);
+});
+
+Deno.test("a node's metrics measure the duration of commits", () => {
+  const metrics = createMetrics();
+  const durationMs = 3;
+
+  metrics.observer.committed?.(durationMs);
+
+  assertLines(render(metrics), [
     'pgraft_commit_duration_seconds_bucket{le="0.002"} 0',
     'pgraft_commit_duration_seconds_bucket{le="0.005"} 1',
+  ]);
+});
+
+Deno.test("a node's metrics measure snapshots", () => {
+  const metrics = createMetrics();
+  const taken = { bytes: 1000, durationMs: 500 };
+  const installed = { bytes: 2000 };
+
+  metrics.observer.snapshotTaken?.(taken.bytes, taken.durationMs);
+  metrics.observer.snapshotInstalled?.(installed.bytes);
+
+  assertLines(render(metrics), [
     "pgraft_snapshots_taken_total 1",
     "pgraft_snapshots_taken_seconds_total 0.5",
     "pgraft_snapshots_installed_total 1",
@@ -176,18 +227,23 @@ Deno.test("a node's metrics count the events of the Raft driver", () => {
   ]);
 });
 
-Deno.test("observeLeader() counts each term's leader once, and no term without one", () => {
+Deno.test("observeLeader() counts one leader change for each term that has a leader", () => {
   const metrics = createMetrics();
-  // Term 1 has a leader, which is lost and found again; term 2 has none; term 4 has one.
-  for (const [term, leaderId] of [[1, 0], [1, 1], [1, 1], [1, 0], [1, 1], [2, 0], [4, 3]] as const) {
-    metrics.observeLeader({ term, leaderId });
-  }
+
+  metrics.observeLeader({ term: 1, leaderId: NO_LEADER });
+  metrics.observeLeader({ term: 1, leaderId: 1 }); // Counts.
+  metrics.observeLeader({ term: 1, leaderId: 1 });
+  metrics.observeLeader({ term: 1, leaderId: NO_LEADER });
+  metrics.observeLeader({ term: 1, leaderId: 1 });
+  metrics.observeLeader({ term: 2, leaderId: NO_LEADER });
+  metrics.observeLeader({ term: 4, leaderId: 3 }); // Counts.
 
   assertLines(render(metrics), ["pgraft_leader_changes_total 2"]);
 });
 
-Deno.test("proposals are counted by outcome, and every outcome starts at 0", () => {
+Deno.test("proposals are counted by outcome", () => {
   const metrics = createMetrics();
+
   metrics.proposals.applied.add();
   metrics.proposals[PROPOSAL_OUTCOMES.busy].add();
   metrics.proposals[PROPOSAL_OUTCOMES.not_leader].add();
@@ -208,10 +264,11 @@ Deno.test("an unknown outcome never counts as refused", () => {
 
 Deno.test("HTTP responses are counted by method and status class", () => {
   const metrics = createMetrics();
-  metrics.requestsInFlight.add(1);
-  metrics.recordResponse("PUT", 200, 3);
-  metrics.recordResponse("PUT", 204, 3);
-  metrics.recordResponse("BREW", 418, 0.1);
+  const durationMs = { slow: 3, fast: 0.1 };
+
+  metrics.recordResponse("PUT", 200, durationMs.slow);
+  metrics.recordResponse("PUT", 204, durationMs.slow);
+  metrics.recordResponse("BREW", 418, durationMs.fast);
 
   assertLines(render(metrics), [
     'pgraft_http_requests_total{method="PUT",status="2xx"} 2',
@@ -219,82 +276,101 @@ Deno.test("HTTP responses are counted by method and status class", () => {
     'pgraft_http_request_duration_seconds_bucket{le="0.002"} 1',
     'pgraft_http_request_duration_seconds_bucket{le="0.005"} 3',
     "pgraft_http_request_duration_seconds_count 3",
-    "pgraft_http_requests_in_flight 1",
   ]);
+});
+
+Deno.test("a node's metrics show the HTTP requests in flight", () => {
+  const metrics = createMetrics();
+
+  metrics.requestsInFlight.add(1);
+
+  assertLines(render(metrics), ["pgraft_http_requests_in_flight 1"]);
 });
 
 Deno.test("HTTP metrics have a bounded number of series, whatever clients send", () => {
   const metrics = createMetrics();
-  for (let i = 0; i < 50; i++) {
-    metrics.recordResponse(`M${i}`, i * 37, 1);
-  }
-  const counters = render(metrics).match(/\npgraft_http_requests_total\{/g);
+  const durationMs = 1;
 
-  // One series for each status class.
-  assertEquals(counters?.length, 5);
+  // Invented methods, with statuses that range far beyond the valid ones.
+  for (let i = 0; i < 50; i++) metrics.recordResponse(`M${i}`, i * 37, durationMs);
+
+  const series = render(metrics).match(/\npgraft_http_requests_total\{/g);
+  assertEquals(series?.length, 5, "one series for each of 1xx to 5xx");
 });
+
+/** Returns the value of a metric without labels, or NaN if it is missing. */
+function valueOf(text: string, name: string): number {
+  return Number(new RegExp(`\n${name} (\\S+)\n`).exec(text)?.[1]);
+}
 
 Deno.test("a node's metrics show the process's resource use", () => {
   const text = render(createMetrics());
-  for (
-    const name of [
-      "process_resident_memory_bytes",
-      "pgraft_heap_used_bytes",
-      "pgraft_heap_total_bytes",
-      "process_cpu_seconds_total",
-      "process_start_time_seconds",
-    ]
-  ) {
-    const value = new RegExp(`\n${name} (\\S+)\n`).exec(text)?.[1];
-    assert(Number(value) > 0, `${name} ${value}`);
-  }
 
-  if (Deno.build.os === "linux") {
-    assert(/\nprocess_open_fds [1-9]/.test(text));
-  }
+  assertGreater(valueOf(text, "process_resident_memory_bytes"), 0);
+  assertGreater(valueOf(text, "pgraft_heap_used_bytes"), 0);
+  assertGreater(valueOf(text, "pgraft_heap_total_bytes"), 0);
+  assertGreater(valueOf(text, "process_cpu_seconds_total"), 0);
+  assertGreater(valueOf(text, "process_start_time_seconds"), 0);
+  if (Deno.build.os === "linux") assertGreater(valueOf(text, "process_open_fds"), 0);
 });
 
-interface ManualClock extends Clock {
-  /** Moves time, then runs what is due. */
-  advance(ms: number): void;
-  /** How many timers are armed. */
-  armed(): number;
+/** A clock whose timers can run late, as they do when the event loop is blocked. */
+interface JumpingClock extends Clock {
+  /** Moves the time in one jump, and only then runs the timers that are due. */
+  jump(ms: number): void;
+  timerCount(): number;
 }
 
-function manualClock(): ManualClock {
+function createJumpingClock(): JumpingClock {
   let nowMs = 0;
-  const timers = new Map<number, { dueMs: number; run: () => void }>();
-  let nextId = 0;
+  const timers = new Set<{ dueMs: number; run: () => void }>();
   return {
     nowMs: () => nowMs,
     after: (delayMs, run) => {
-      const id = nextId++;
-      timers.set(id, { dueMs: nowMs + delayMs, run });
-      return { cancel: () => timers.delete(id) };
+      const timer = { dueMs: nowMs + delayMs, run };
+      timers.add(timer);
+      return { cancel: () => timers.delete(timer) };
     },
-    advance: (ms) => {
+    jump: (ms) => {
       nowMs += ms;
-      for (const [id, { dueMs, run }] of [...timers]) {
-        if (dueMs > nowMs) continue;
-        timers.delete(id);
-        run();
+      for (const timer of [...timers].filter(({ dueMs }) => dueMs <= nowMs)) {
+        timers.delete(timer);
+        timer.run();
       }
     },
-    armed: () => timers.size,
+    timerCount: () => timers.size,
   };
 }
 
-Deno.test("the event loop delay is sampled as the lateness of a single timer, until stop()", () => {
-  const clock = manualClock();
+Deno.test("start() sets a single timer, even if it is called twice", () => {
+  const clock = createJumpingClock();
   const metrics = createMetrics();
-  assertEquals(clock.armed(), 0);
+
   metrics.start(clock);
   metrics.start(clock);
-  assertEquals(clock.armed(), 1);
-  clock.advance(SAMPLE_INTERVAL_MS);
-  clock.advance(SAMPLE_INTERVAL_MS + 300);
+
+  assertEquals(clock.timerCount(), 1);
+});
+
+Deno.test("stop() cancels the timer", () => {
+  const clock = createJumpingClock();
+  const metrics = createMetrics();
+  metrics.start(clock);
+  clock.jump(SAMPLE_INTERVAL_MS);
+
   metrics.stop();
-  assertEquals(clock.armed(), 0);
+
+  assertEquals(clock.timerCount(), 0);
+});
+
+Deno.test("the event loop delay is the lateness of the timer", () => {
+  const clock = createJumpingClock();
+  const metrics = createMetrics();
+  metrics.start(clock);
+
+  // One sample is on time, and one is 300 ms late.
+  clock.jump(SAMPLE_INTERVAL_MS);
+  clock.jump(SAMPLE_INTERVAL_MS + 300);
 
   assertLines(render(metrics), [
     'pgraft_event_loop_delay_seconds_bucket{le="0.001"} 1',

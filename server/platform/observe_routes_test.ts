@@ -1,38 +1,54 @@
-import { assert, assertEquals } from "@std/assert";
-import { withNode } from "../../tests/kits/server/api/api_kit.ts";
+// `withNode()` runs a cluster of one node, and `ask()` sends a request to its API.
+import { assertEquals, assertGreater } from "@std/assert";
+import { type ApiTestNode, withNode } from "../../tests/kits/server/api/api_kit.ts";
 
-Deno.test("PUT /v1/log-level overrides the configured level until it is reset with null", () =>
-  withNode(async ({ ask }) => {
-    /** The effective level and the configured one. */
-    const levels = async (): Promise<unknown[]> => {
-      const { body } = await ask("GET", "/v1/log-level");
-      return [body.level, body.configured];
-    };
-    assertEquals(await levels(), ["warning", "warning"]);
+const LOG_WARNINGS = ["--log-level=warning"];
+const COUNTER = 'pgraft_proposals_total{outcome="applied"}';
+const HISTOGRAM_COUNT = "pgraft_commit_duration_seconds_count";
+const GAUGE = "pgraft_has_leader";
 
-    const response = await ask("PUT", "/v1/log-level", { level: "debug" });
-    assertEquals([response.status, response.body.level], [200, "debug"]);
-    assertEquals(await levels(), ["debug", "warning"]);
+async function getLogLevels({ ask }: ApiTestNode): Promise<{ effective: unknown; configured: unknown }> {
+  const { body } = await ask("GET", "/v1/log-level");
+  return { effective: body.level, configured: body.configured };
+}
 
-    await ask("PUT", "/v1/log-level", { level: null });
-    assertEquals(await levels(), ["warning", "warning"]);
-  }, ["--log-level=warning"]));
+async function getMetric({ ask }: ApiTestNode, series: string): Promise<number> {
+  const { body } = await ask("GET", "/metrics");
+  const line = String(body.text).split("\n").find((line) => line.startsWith(`${series} `));
+  return Number(line?.split(" ").at(-1));
+}
 
-Deno.test("POST /v1/metrics/reset zeroes counters and histograms, but not gauges", () =>
-  withNode(async ({ ask }) => {
-    const metricValue = async (name: string): Promise<number> => {
-      const { body } = await ask("GET", "/metrics");
-      const line = String(body.text).split("\n").find((line) => line.startsWith(`${name} `));
-      return Number(line?.split(" ").at(-1));
-    };
-    await ask("PUT", "/v1/kv/a", { value: "1" });
-    const applied = 'pgraft_proposals_total{outcome="applied"}';
-    assert(await metricValue(applied) > 0);
-    assert(await metricValue("pgraft_commit_duration_seconds_count") > 0);
+// The steps share a node, and run in order.
+Deno.test("PUT /v1/log-level", (t) =>
+  withNode(async (node) => {
+    await t.step("overrides the configured level", async () => {
+      assertEquals(await getLogLevels(node), { effective: "warning", configured: "warning" });
 
-    const { status } = await ask("POST", "/v1/metrics/reset", {});
+      const { status, body } = await node.ask("PUT", "/v1/log-level", { level: "debug" });
+
+      assertEquals(status, 200);
+      assertEquals(body.level, "debug");
+      assertEquals(await getLogLevels(node), { effective: "debug", configured: "warning" });
+    });
+
+    await t.step("removes the override if the level is null", async () => {
+      await node.ask("PUT", "/v1/log-level", { level: null });
+
+      assertEquals(await getLogLevels(node), { effective: "warning", configured: "warning" });
+    });
+  }, LOG_WARNINGS));
+
+Deno.test("POST /v1/metrics/reset zeroes every kind of metric except gauges", () =>
+  withNode(async (node) => {
+    // A write goes through Raft, which both metrics count.
+    await node.ask("PUT", "/v1/kv/a", { value: "1" });
+    assertGreater(await getMetric(node, COUNTER), 0);
+    assertGreater(await getMetric(node, HISTOGRAM_COUNT), 0);
+
+    const { status } = await node.ask("POST", "/v1/metrics/reset", {});
+
     assertEquals(status, 200);
-    assertEquals(await metricValue(applied), 0);
-    assertEquals(await metricValue("pgraft_commit_duration_seconds_count"), 0);
-    assertEquals(await metricValue("pgraft_has_leader"), 1);
+    assertEquals(await getMetric(node, COUNTER), 0);
+    assertEquals(await getMetric(node, HISTOGRAM_COUNT), 0);
+    assertEquals(await getMetric(node, GAUGE), 1);
   }));

@@ -10,16 +10,24 @@ interface NotifierFixture {
   readonly systemd: { readonly received: string[]; isBusy: boolean };
 }
 
-/** Starts a notifier for PID 7. While `systemd.isBusy` is set, sending fails. */
+const OWN_PID = 7;
+/** How often the notifier sends what systemd does not have yet. */
+const INTERVAL_MS = 1000;
+
+/** Starts a notifier. While `systemd.isBusy` is set, sending fails. */
 function startNotifier(env: Environment = {}): NotifierFixture {
   const clock = manualClock();
   const systemd: NotifierFixture["systemd"] = { received: [], isBusy: false };
   const notifier = startServiceNotifier({
     env: { NOTIFY_SOCKET: "/notify", ...env },
-    pid: 7,
+    pid: OWN_PID,
     clock,
     open: () => ({
-      send: (message) => !systemd.isBusy && systemd.received.push(message) > 0,
+      send: (message) => {
+        if (systemd.isBusy) return false;
+        systemd.received.push(message);
+        return true;
+      },
       [Symbol.dispose]: () => {},
     }),
   });
@@ -27,64 +35,82 @@ function startNotifier(env: Environment = {}): NotifierFixture {
   return { notifier, clock, systemd };
 }
 
-Deno.test("the notifier sends READY=1 and each new status once", () => {
+Deno.test("the notifier sends each message only once", () => {
   const { notifier, clock, systemd } = startNotifier();
   let status = "Standby";
 
-  clock.pass(2000);
+  clock.pass(2 * INTERVAL_MS);
   notifier.ready(() => status);
   status = "Primary";
-  clock.pass(3000);
+  clock.pass(3 * INTERVAL_MS);
 
   assertEquals(systemd.received, ["STATUS=Starting", "STATUS=Standby", "READY=1", "STATUS=Primary"]);
 });
 
-Deno.test("a message that could not be sent is retried", () => {
+Deno.test("the notifier retries a message that could not be sent", () => {
   const { notifier, clock, systemd } = startNotifier();
   systemd.isBusy = true;
   notifier.ready(() => "Standby");
-  systemd.isBusy = false;
 
-  clock.pass(1000);
+  systemd.isBusy = false;
+  clock.pass(INTERVAL_MS);
 
   assertEquals(systemd.received, ["STATUS=Standby", "READY=1"]);
 });
 
-Deno.test("a descriptor that could not be sent is retried before READY=1", () => {
+Deno.test("the notifier retries a file descriptor before it sends READY=1", () => {
   const { notifier, clock, systemd } = startNotifier();
+  const fd = 3;
   systemd.isBusy = true;
-  notifier.storeDescriptor(3);
+  notifier.storeDescriptor(fd);
   notifier.ready(() => "Listening");
 
   systemd.isBusy = false;
-  clock.pass(2000);
+  clock.pass(2 * INTERVAL_MS);
 
   assertEquals(systemd.received, ["FDSTORE=1", "STATUS=Listening", "READY=1"]);
 });
 
 Deno.test("a newline in a status cannot inject another assignment", () => {
   const { notifier, systemd } = startNotifier();
+
   notifier.show("A peer says\nMAINPID=1");
 
   assertEquals(systemd.received, ["STATUS=A peer says MAINPID=1"]);
 });
 
-Deno.test("only this process's watchdog is pinged, until the notifier is disposed of", () => {
-  const cases: [env: Environment, pingsInTwoSeconds: number][] = [
-    [{}, 0],
-    [{ WATCHDOG_USEC: "0" }, 0],
-    [{ WATCHDOG_USEC: "2000000" }, 4],
-    [{ WATCHDOG_USEC: "2000000", WATCHDOG_PID: "7" }, 4],
-    [{ WATCHDOG_USEC: "2000000", WATCHDOG_PID: "8" }, 0],
-  ];
-  for (const [env, expected] of cases) {
-    const { notifier, clock, systemd } = startNotifier(env);
+const WATCHDOG_TIMEOUT_MS = 2000;
+const WATCHDOG = { WATCHDOG_USEC: String(WATCHDOG_TIMEOUT_MS * 1000) };
 
-    clock.pass(2000);
-    notifier[Symbol.dispose]();
-    clock.pass(2000);
+function countPings(received: readonly string[]): number {
+  return received.filter((message) => message === "WATCHDOG=1").length;
+}
 
-    const pings = systemd.received.filter((line) => line === "WATCHDOG=1");
-    assertEquals(pings.length, expected, JSON.stringify(env));
-  }
+const WATCHDOG_CASES: { name: string; env: Environment; pings: number }[] = [
+  { name: "pings a watchdog four times per timeout", env: WATCHDOG, pings: 4 },
+  { name: "pings a watchdog that names its process", env: { ...WATCHDOG, WATCHDOG_PID: `${OWN_PID}` }, pings: 4 },
+  { name: "does not ping another process's watchdog", env: { ...WATCHDOG, WATCHDOG_PID: `${OWN_PID + 1}` }, pings: 0 },
+  { name: "does not ping without a watchdog", env: {}, pings: 0 },
+  { name: "does not ping a watchdog whose timeout is 0", env: { WATCHDOG_USEC: "0" }, pings: 0 },
+];
+
+for (const { name, env, pings } of WATCHDOG_CASES) {
+  Deno.test(`the notifier ${name}`, () => {
+    const { clock, systemd } = startNotifier(env);
+
+    clock.pass(WATCHDOG_TIMEOUT_MS);
+
+    assertEquals(countPings(systemd.received), pings);
+  });
+}
+
+Deno.test("the notifier stops pinging once it is disposed of", () => {
+  const { notifier, clock, systemd } = startNotifier(WATCHDOG);
+  clock.pass(WATCHDOG_TIMEOUT_MS);
+  const pingsBefore = countPings(systemd.received);
+
+  notifier[Symbol.dispose]();
+  clock.pass(WATCHDOG_TIMEOUT_MS);
+
+  assertEquals(countPings(systemd.received), pingsBefore);
 });

@@ -1,3 +1,6 @@
+// Tests API tokens. The permissions read, operate and administer each include the one before, and keys gives access
+// only to the key-value store. `withNode()` runs a cluster of one node, and `ask()` calls its API as an administrator.
+// The steps of a test share its node, but do not depend on each other.
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { type ApiTestNode, type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { MAX_AUDIT_ENTRIES } from "./http/schemas.ts";
@@ -15,50 +18,83 @@ async function createToken(
   return String(response.body.token);
 }
 
-/** Sends a request such as "GET /v1/status" with a token. */
-async function requestWith({ ask }: ApiTestNode, token: string, route: string): Promise<ApiTestResponse> {
+/** Sends a request such as "GET /v1/status" with a token. A POST has an empty object as its default body. */
+function requestWith({ ask }: ApiTestNode, token: string, route: string, body?: object): Promise<ApiTestResponse> {
   const [method = "", path = ""] = route.split(" ");
-  const headers = { authorization: `Bearer ${token}` };
-  return await ask(method, path, method === "GET" ? undefined : {}, headers);
+  return ask(method, path, body ?? (method === "POST" ? {} : undefined), { authorization: `Bearer ${token}` });
 }
 
-Deno.test("a token grants exactly its permission", () =>
-  withNode(async (node) => {
-    const routes = ["GET /v1/status", "POST /v1/snapshot", "GET /v1/tokens"];
-    // The status that each permission gets for the three routes.
-    const cases = [["read", [200, 403, 403]], ["operate", [200, 202, 403]], ["administer", [200, 202, 200]]] as const;
+const PERMISSIONS = [
+  { permission: "read", statuses: { "GET /v1/status": 200, "POST /v1/snapshot": 403, "GET /v1/tokens": 403 } },
+  { permission: "operate", statuses: { "GET /v1/status": 200, "POST /v1/snapshot": 202, "GET /v1/tokens": 403 } },
+  { permission: "administer", statuses: { "GET /v1/status": 200, "POST /v1/snapshot": 202, "GET /v1/tokens": 200 } },
+];
 
-    for (const [permission, expected] of cases) {
-      const token = await createToken(node, permission, permission);
+Deno.test("a new token", (t) =>
+  withNode(async (node) => {
+    await t.step("is pgraft_ followed by 32 bytes in base64url", async () => {
+      const token = await createToken(node, "any", "read");
+
       assertMatch(token, /^pgraft_[\w-]{43}$/);
-      for (const [index, route] of routes.entries()) {
-        const { status, body } = await requestWith(node, token, route);
-        assertEquals(status, expected[index], `${permission}: ${route}`);
-        if (status === 403) {
-          assertStringIncludes(String(body.detail), `(token ${permission})`);
+    });
+
+    for (const { permission, statuses } of PERMISSIONS) {
+      await t.step(`with the permission ${permission} grants exactly that`, async () => {
+        const token = await createToken(node, permission, permission);
+
+        for (const [route, expected] of Object.entries(statuses)) {
+          const { status } = await requestWith(node, token, route);
+          assertEquals(status, expected, route);
         }
-      }
+      });
     }
+
+    await t.step("is named in the response to a forbidden request", async () => {
+      const token = await createToken(node, "ci", "read");
+
+      for (const route of ["POST /v1/snapshot", "GET /v1/tokens"]) {
+        const { body } = await requestWith(node, token, route);
+        assertStringIncludes(String(body.detail), "(token ci)");
+      }
+    });
   }));
 
-Deno.test("wrong, expired and revoked tokens get the same response", () =>
+Deno.test("a token's lifetime", (t) =>
   withNode(async (node) => {
-    const expired = await createToken(node, "short", "read", { expires_in_ms: 1 });
-    const revoked = await createToken(node, "gone", "read");
-    const longLived = await createToken(node, "late", "read", { expires_in_ms: 1e9 });
-    assertEquals((await requestWith(node, revoked, "GET /v1/status")).status, 200);
-    assertEquals((await requestWith(node, longLived, "GET /v1/status")).status, 200);
-    assertEquals((await node.ask("DELETE", "/v1/tokens/gone")).status, 200);
-    assertEquals((await node.ask("DELETE", "/v1/tokens/gone")).status, 404);
+    await t.step("a token works before it expires", async () => {
+      const token = await createToken(node, "lasting", "read", { expires_in_ms: 1e9 });
 
-    const bodies = new Set<string>();
-    for (const token of [expired, revoked, "pgraft_wrong"]) {
-      const { status, body } = await requestWith(node, token, "GET /v1/status");
-      assertEquals(status, 401);
-      assertStringIncludes(String(body.detail), "pgraft ctl token create");
-      bodies.add(JSON.stringify({ ...body, request_id: "" }));
-    }
-    assertEquals(bodies.size, 1);
+      const { status } = await requestWith(node, token, "GET /v1/status");
+
+      assertEquals(status, 200);
+    });
+
+    await t.step("a token can be revoked only once", async () => {
+      await createToken(node, "ci", "read");
+
+      const first = await node.ask("DELETE", "/v1/tokens/ci");
+      const second = await node.ask("DELETE", "/v1/tokens/ci");
+
+      assertEquals(first.status, 200);
+      assertEquals(second.status, 404);
+    });
+
+    await t.step("expired and revoked tokens get the same response as a wrong one", async () => {
+      const expired = await createToken(node, "expired", "read", { expires_in_ms: 1 });
+      const revoked = await createToken(node, "revoked", "read");
+      assertEquals((await requestWith(node, revoked, "GET /v1/status")).status, 200);
+      await node.ask("DELETE", "/v1/tokens/revoked");
+
+      const wrong = await requestWith(node, "pgraft_wrong", "GET /v1/status");
+
+      assertEquals(wrong.status, 401);
+      assertStringIncludes(String(wrong.body.detail), "pgraft ctl token create");
+      for (const token of [revoked, expired]) {
+        const { status, body } = await requestWith(node, token, "GET /v1/status");
+        assertEquals(status, 401);
+        assertEquals({ ...body, request_id: "" }, { ...wrong.body, request_id: "" });
+      }
+    });
   }));
 
 Deno.test("GET /v1/tokens lists names, permissions and expiry times, but no secret", () =>
@@ -76,66 +112,79 @@ Deno.test("GET /v1/tokens lists names, permissions and expiry times, but no secr
     });
   }));
 
-Deno.test("a token's name must be valid, unique and not reserved", () =>
-  withNode(async ({ ask }) => {
-    const cases = [["ci", 201], ["ci", 409], ["token_file", 400], ["", 400]];
-    for (const [name, expected] of cases) {
-      const body = { name, permission: "read" };
-      const { status } = await ask("POST", "/v1/tokens", body);
-      assertEquals(status, expected, String(name));
-    }
-  }));
-
-Deno.test("a token with the keys permission can access only keys under its prefix", () =>
+Deno.test("POST /v1/tokens", (t) =>
   withNode(async (node) => {
-    const headers = { authorization: `Bearer ${await createToken(node, "app", "keys", { prefix: "app/" })}` };
-    const [own, other] = [{ key: btoa("app/a") }, { key: btoa("bpp/a") }];
-    const allowed: [route: string, body?: object][] = [
-      ["PUT /v1/kv/app/a", { value: "1" }],
-      ["GET /v1/kv/app/a"],
-      ["GET /v1/kv?prefix=app/"],
-      ["POST /v3/kv/put", own],
-      ["DELETE /v1/kv/app/a"],
-    ];
-    const forbidden: typeof allowed = [
-      ["GET /v1/kv/bpp/a"],
-      ["DELETE /v1/kv/bpp/a"],
-      ["GET /v1/kv"],
-      ["GET /v1/kv?prefix=app"],
-      ["GET /v1/watch"],
-      ["GET /v1/watch?prefix=app"],
-      ["GET /v1/watch?key=bpp/a"],
-      ["GET /v1/status"],
-      ["GET /v1/log"],
-      ["PUT /v1/kv/app", { value: "1" }],
-      ["PUT /v1/kv/app", { value: "1", if_revision: 0 }],
-      ["POST /v3/kv/put", other],
-      ["POST /v3/kv/compaction", {}],
-      ["POST /v1/log", {}],
-      ["POST /v1/pause", {}],
-    ];
+    await t.step("rejects a name that is taken", async () => {
+      await createToken(node, "ci", "read");
 
-    for (const [requests, status] of [[allowed, 200], [forbidden, 403]] as const) {
-      for (const [route, body] of requests) {
-        const [method = "", path = ""] = route.split(" ");
-        const response = await node.ask(method, path, body, headers);
-        assertEquals(response.status, status, `${route} ${JSON.stringify(body)}`);
-      }
-    }
+      const { status } = await node.ask("POST", "/v1/tokens", { name: "ci", permission: "read" });
+
+      assertEquals(status, 409);
+    });
+
+    await t.step("rejects a name that is reserved or empty", async () => {
+      const reserved = await node.ask("POST", "/v1/tokens", { name: "token_file", permission: "read" });
+      const empty = await node.ask("POST", "/v1/tokens", { name: "", permission: "read" });
+
+      assertEquals(reserved.status, 400);
+      assertEquals(empty.status, 400);
+    });
   }));
 
-Deno.test("the audit trail keeps denied calls and reads of the secret during a flood of other calls", () =>
+Deno.test("a token for the keys under app/", (t) =>
+  withNode(async (node) => {
+    const token = await createToken(node, "app", "keys", { prefix: "app/" });
+    const assertStatus = async (expected: number, route: string, body?: object): Promise<void> => {
+      const { status } = await requestWith(node, token, route, body);
+      assertEquals(status, expected, route);
+    };
+
+    await t.step("can access those keys", async () => {
+      await assertStatus(200, "PUT /v1/kv/app/a", { value: "1" });
+      await assertStatus(200, "GET /v1/kv/app/a");
+      await assertStatus(200, "GET /v1/kv?prefix=app/");
+      await assertStatus(200, "POST /v3/kv/put", { key: btoa("app/a") });
+      await assertStatus(200, "DELETE /v1/kv/app/a");
+    });
+
+    await t.step("cannot access another key", async () => {
+      await assertStatus(403, "GET /v1/kv/bpp/a");
+      await assertStatus(403, "DELETE /v1/kv/bpp/a");
+      await assertStatus(403, "GET /v1/watch?key=bpp/a");
+      await assertStatus(403, "PUT /v1/kv/app", { value: "1" });
+      await assertStatus(403, "PUT /v1/kv/app", { value: "1", if_revision: 0 });
+      await assertStatus(403, "POST /v3/kv/put", { key: btoa("bpp/a") });
+    });
+
+    await t.step("cannot access a wider range", async () => {
+      await assertStatus(403, "GET /v1/kv");
+      await assertStatus(403, "GET /v1/kv?prefix=app");
+      await assertStatus(403, "GET /v1/watch");
+      await assertStatus(403, "GET /v1/watch?prefix=app");
+      await assertStatus(403, "POST /v3/kv/compaction");
+    });
+
+    await t.step("cannot use the rest of the API", async () => {
+      await assertStatus(403, "GET /v1/status");
+      await assertStatus(403, "GET /v1/log");
+      await assertStatus(403, "POST /v1/log");
+      await assertStatus(403, "POST /v1/pause");
+    });
+  }));
+
+Deno.test("a flood of one call does not push other calls out of the audit trail", () =>
   withNode(async (node) => {
     const token = await createToken(node, "ops", "operate");
-    for (const route of ["POST /v1/snapshot", "GET /v1/secret"]) {
-      await requestWith(node, token, route);
-    }
+    await requestWith(node, token, "POST /v1/snapshot");
+    // Only the administrator may read the cluster's secret.
+    await requestWith(node, token, "GET /v1/secret");
     await node.ask("GET", "/v1/secret");
 
     for (let count = 0; count <= MAX_AUDIT_ENTRIES; count++) {
       await requestWith(node, token, "POST /v1/metrics/reset");
     }
 
+    // `[^}]*` keeps each match within one entry.
     const trail = JSON.stringify((await node.ask("GET", "/v1/audit?limit=1000")).body);
     assertMatch(trail, /"token ops"[^}]*POST \/v1\/snapshot/);
     assertMatch(trail, /"token ops"[^}]*GET \/v1\/secret[^}]*forbidden/);

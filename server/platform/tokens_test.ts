@@ -1,3 +1,5 @@
+// Tests the replicated table of API tokens, which is keyed by the hashes of their secrets. It has no clock: the time of
+// a command is the `createdAtMs` of its token.
 import { assert, assertEquals } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { NodeMachine } from "./state/machine.ts";
@@ -15,99 +17,124 @@ import {
 
 const assertWording = wordingOf(import.meta.url);
 
-function tokenOf(name: string, overrides: Partial<NamedToken> = {}): NamedToken {
-  return {
-    name,
-    right: "read",
-    prefix: "",
-    hash: `hash of ${name}`,
-    createdAtMs: 100,
-    expiresAtMs: null,
-    ...overrides,
-  };
+/** The command to create a token. By default, its hash is "hash of NAME", and it never expires. */
+function create(name: string, overrides: Partial<NamedToken> = {}): TokenCommand {
+  const defaults = { right: "read", prefix: "", hash: `hash of ${name}`, createdAtMs: 100, expiresAtMs: null } as const;
+  return { type: "create", token: { name, ...defaults, ...overrides } };
 }
 
-function create(name: string, overrides?: Partial<NamedToken>): TokenCommand {
-  return { type: "create", token: tokenOf(name, overrides) };
+function apply(table: TokenTable, command: TokenCommand): { readonly state: TokenTable; readonly result: TokenResult } {
+  return TOKENS.apply(table, command, { index: 1, term: 1, machine: new NodeMachine([]) });
 }
 
-function applyAll(
-  commands: readonly TokenCommand[],
-  table: TokenTable = NO_TOKENS,
-): { readonly table: TokenTable; readonly results: readonly TokenResult[] } {
-  const results: TokenResult[] = [];
+/** Builds a table from commands that must all succeed. */
+function tableAfter(...commands: TokenCommand[]): TokenTable {
+  let table = NO_TOKENS;
   for (const command of commands) {
-    const applied = TOKENS.apply(table, command, { index: 1, term: 1, machine: new NodeMachine([]) });
-    table = applied.state;
-    results.push(applied.result);
+    const { state, result } = apply(table, command);
+    assertEquals(result.kind, "done");
+    table = state;
   }
-  return { table, results };
+  return table;
 }
 
-const CASES: readonly (readonly [
-  what: string,
-  commands: readonly TokenCommand[],
-  kinds: readonly TokenResult["kind"][],
-  names: readonly string[],
-])[] = [
-  ["accepts two different names", [create("a"), create("b")], ["done", "done"], ["a", "b"]],
-  ["rejects a name that is taken", [create("a"), create("a", { hash: "other" })], ["done", "refused"], ["a"]],
-  [
-    "rejects the name of an expired token",
-    [create("a", { expiresAtMs: 101 }), create("a", { hash: "other", createdAtMs: 500 })],
-    ["done", "refused"],
-    ["a"],
-  ],
-  [
-    "accepts the name of a revoked token",
-    [create("a"), { type: "revoke", name: "a" }, create("a")],
-    ["done", "done", "done"],
-    ["a"],
-  ],
-  ["reports the revocation of an unknown name", [create("a"), { type: "revoke", name: "b" }], ["done", "unknown"], [
-    "a",
-  ]],
-];
-
-for (const [what, commands, kinds, names] of CASES) {
-  Deno.test(`the token table ${what}`, () => {
-    const { table, results } = applyAll(commands);
-
-    assertEquals(results.map(({ kind }) => kind), kinds);
-    assertEquals([...table.values()].map(({ name }) => name), names);
-  });
+function namesIn(table: TokenTable): string[] {
+  return [...table.values()].map(({ name }) => name);
 }
 
-Deno.test("a full token table rejects a new token, unless it can evict an expired one", async (t) => {
-  const commands = Array.from({ length: MAX_TOKENS }, (_, n) => create(`t${n}`, n === 7 ? { expiresAtMs: 1000 } : {}));
-  const { table: full } = applyAll(commands);
+Deno.test("the token table accepts a new name", () => {
+  const { state, result } = apply(tableAfter(create("a")), create("b"));
 
-  const beforeExpiry = applyAll([create("new", { createdAtMs: 999 })], full);
-  const [refused] = beforeExpiry.results;
-  assertEquals(beforeExpiry.table, full);
-  assert(refused?.kind === "refused");
-  await assertWording(t, refused.why);
-
-  const atExpiry = applyAll([create("new", { createdAtMs: 1000 })], full);
-  assertEquals(atExpiry.table.size, MAX_TOKENS);
-  assertEquals(atExpiry.table.has("hash of t7"), false);
-  assertEquals(atExpiry.table.has("hash of new"), true);
+  assertEquals(result.kind, "done");
+  assertEquals(namesIn(state), ["a", "b"]);
 });
 
-Deno.test("findToken() finds tokens by their hashes, until they expire", () => {
-  const { table } = applyAll([create("a", { expiresAtMs: 200 }), create("b")]);
+Deno.test("the token table rejects a name that is taken", () => {
+  const { state, result } = apply(tableAfter(create("a")), create("a", { hash: "other" }));
 
-  assertEquals(findToken(table, "hash of a", 199)?.name, "a");
-  assertEquals(findToken(table, "hash of a", 200), null);
-  assertEquals(findToken(table, "hash of b", 1e15)?.name, "b");
-  assertEquals(findToken(table, "b", 0), null);
+  assertEquals(result.kind, "refused");
+  assertEquals(namesIn(state), ["a"]);
 });
 
-Deno.test("isTokenName() accepts plain names, except the reserved token_file", () => {
-  for (const name of ["a", "ci", "Ann.B-2", "9", "x".repeat(63)]) {
-    assertEquals(isTokenName(name), true, name);
-  }
+Deno.test("the token table rejects the name of an expired token", () => {
+  const table = tableAfter(create("a", { expiresAtMs: 101 }));
 
-  const wrong = ["", "-a", "token_file", "a b", "a\n", "ä", "x".repeat(64)];
-  for (const name of wrong) assertEquals(isTokenName(name), false, name);
+  const { state, result } = apply(table, create("a", { hash: "other", createdAtMs: 500 }));
+
+  assertEquals(result.kind, "refused");
+  assertEquals(namesIn(state), ["a"]);
+});
+
+Deno.test("the token table accepts the name of a revoked token", () => {
+  const table = tableAfter(create("a"), { type: "revoke", name: "a" });
+
+  const { state, result } = apply(table, create("a"));
+
+  assertEquals(result.kind, "done");
+  assertEquals(namesIn(state), ["a"]);
+});
+
+Deno.test("the token table reports the revocation of an unknown name", () => {
+  const { state, result } = apply(tableAfter(create("a")), { type: "revoke", name: "b" });
+
+  assertEquals(result.kind, "unknown");
+  assertEquals(namesIn(state), ["a"]);
+});
+
+const EXPIRY_MS = 1000;
+
+/** A full table. Only the token t7 expires, at {@linkcode EXPIRY_MS}. */
+function createFullTable(): TokenTable {
+  const names = Array.from({ length: MAX_TOKENS }, (_, n) => `t${n}`);
+  return tableAfter(...names.map((name) => create(name, { expiresAtMs: name === "t7" ? EXPIRY_MS : null })));
+}
+
+Deno.test("a full token table rejects a new token while none has expired", async (t) => {
+  const full = createFullTable();
+
+  const { state, result } = apply(full, create("new", { createdAtMs: EXPIRY_MS - 1 }));
+
+  assertEquals(state, full);
+  assert(result.kind === "refused");
+  await assertWording(t, result.why);
+});
+
+Deno.test("a full token table evicts an expired token for a new one", () => {
+  const { state } = apply(createFullTable(), create("new", { createdAtMs: EXPIRY_MS }));
+
+  assertEquals(state.size, MAX_TOKENS);
+  assertEquals(state.has("hash of t7"), false);
+  assertEquals(state.has("hash of new"), true);
+});
+
+Deno.test("findToken() finds a token until it expires", () => {
+  const table = tableAfter(create("a", { expiresAtMs: EXPIRY_MS }));
+
+  assertEquals(findToken(table, "hash of a", EXPIRY_MS - 1)?.name, "a");
+  assertEquals(findToken(table, "hash of a", EXPIRY_MS), null);
+});
+
+Deno.test("findToken() always finds a token that has no expiry", () => {
+  const table = tableAfter(create("a"), create("b"));
+  const farFutureMs = 1e15;
+
+  assertEquals(findToken(table, "hash of b", farFutureMs)?.name, "b");
+});
+
+Deno.test("findToken() does not take a name for a hash", () => {
+  const nowMs = 0;
+
+  assertEquals(findToken(tableAfter(create("b")), "b", nowMs), null);
+});
+
+Deno.test("isTokenName() accepts plain names of up to 63 characters", () => {
+  for (const name of ["a", "ci", "Ann.B-2", "9", "x".repeat(63)]) assertEquals(isTokenName(name), true, name);
+});
+
+Deno.test("isTokenName() rejects malformed names", () => {
+  for (const name of ["", "-a", "a b", "a\n", "ä", "x".repeat(64)]) assertEquals(isTokenName(name), false, name);
+});
+
+Deno.test("isTokenName() rejects the reserved name token_file", () => {
+  assertEquals(isTokenName("token_file"), false);
 });

@@ -1,221 +1,199 @@
+// A LineWriter writes log lines without blocking. The first line starts a write at once. Later lines queue behind that
+// pending write, and go out together in the next one.
 import { assert, assertEquals } from "@std/assert";
-import type { Clock } from "../../../base/mod.ts";
+import { setImmediate } from "node:timers/promises";
+import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { FLUSH_TIMEOUT_MS, LineWriter, type LogDestination, MAX_QUEUED_CHARS } from "./line_writer.ts";
 
-/** An output whose asynchronous writes complete only when the test says so. */
-interface ManualOutput extends LogDestination {
+/** Synchronous writes are this short, so that the writer has to repeat them. */
+const SYNC_WRITE_BYTES = 7;
+/** With their newlines, two such lines do not fit into the queue. */
+const HUGE_LINE = "x".repeat(MAX_QUEUED_CHARS / 2);
+
+/** An output whose asynchronous writes end only when the test says so. */
+class ManualOutput implements LogDestination {
   /** What has been written. */
-  text(): string;
-  /** Completes the pending write, with at most this many bytes. */
-  take(maxBytes?: number): Promise<void>;
-  /** Fails the pending write. */
-  fail(): Promise<void>;
-}
+  text = "";
+  readonly #decoder = new TextDecoder();
+  #pending: { bytes: Uint8Array; done: PromiseWithResolvers<number> } | null = null;
 
-function manualOutput(): ManualOutput {
-  const decoder = new TextDecoder();
-  let text = "";
-  let pending: { bytes: Uint8Array; done: PromiseWithResolvers<number> } | null = null;
-
-  async function settle(settleWrite: (done: PromiseWithResolvers<number>, bytes: Uint8Array) => void): Promise<void> {
-    assert(pending !== null, "a write is pending");
-    const { bytes, done } = pending;
-    pending = null;
-    settleWrite(done, bytes);
-    // The writer continues in a later microtask.
-    for (let i = 0; i < 5; i++) await Promise.resolve();
+  write(bytes: Uint8Array): Promise<number> {
+    assertEquals(this.#pending, null, "one write at a time");
+    this.#pending = { bytes, done: Promise.withResolvers() };
+    return this.#pending.done.promise;
   }
 
-  return {
-    write: (bytes) => {
-      assertEquals(pending, null, "one write at a time");
-      const done = Promise.withResolvers<number>();
-      pending = { bytes, done };
-      return done.promise;
-    },
-    writeSync: (bytes) => {
-      // A short write, so that the writer has to loop.
-      const part = bytes.subarray(0, 7);
-      text += decoder.decode(part, { stream: true });
-      return part.length;
-    },
-    text: () => text,
-    take: (maxBytes = Infinity) =>
-      settle((done, bytes) => {
-        const part = bytes.subarray(0, Math.min(maxBytes, bytes.length));
-        text += decoder.decode(part, { stream: true });
-        done.resolve(part.length);
-      }),
-    fail: () => settle((done) => done.reject(new Error("Broken pipe"))),
-  };
+  writeSync(bytes: Uint8Array): number {
+    return this.#append(bytes.subarray(0, SYNC_WRITE_BYTES));
+  }
+
+  /** Completes the pending write, and lets the writer continue. */
+  async completeWrite({ maxBytes = Infinity } = {}): Promise<void> {
+    assert(this.#pending, "a write is pending");
+    const { bytes, done } = this.#pending;
+    this.#pending = null;
+    done.resolve(this.#append(bytes.subarray(0, maxBytes)));
+    await setImmediate();
+  }
+
+  /** Fails the pending write, and lets the writer continue. */
+  async failWrite(): Promise<void> {
+    assert(this.#pending, "a write is pending");
+    this.#pending.done.reject(new Error("Broken pipe"));
+    this.#pending = null;
+    await setImmediate();
+  }
+
+  #append(bytes: Uint8Array): number {
+    this.text += this.#decoder.decode(bytes, { stream: true });
+    return bytes.length;
+  }
 }
 
-interface ManualClock extends Clock {
-  advance(ms: number): void;
-  armed(): number;
+/** Creates a writer that reports dropped lines as "lost COUNT". */
+function createWriter(clock = manualClock()): { writer: LineWriter; output: ManualOutput; clock: ManualClock } {
+  const output = new ManualOutput();
+  return { writer: new LineWriter(output, clock, (count) => `lost ${count}`), output, clock };
 }
 
-function manualClock(): ManualClock {
-  let nowMs = 0;
-  const timers = new Set<{ dueMs: number; run: () => void }>();
-  return {
-    nowMs: () => nowMs,
-    after: (delayMs, run) => {
-      const timer = { dueMs: nowMs + delayMs, run };
-      timers.add(timer);
-      return { cancel: () => timers.delete(timer) };
-    },
-    advance: (ms) => {
-      nowMs += ms;
-      for (const timer of timers) {
-        if (timer.dueMs <= nowMs && timers.delete(timer)) timer.run();
-      }
-    },
-    armed: () => timers.size,
-  };
-}
-
-interface WriterFixture {
-  readonly writer: LineWriter;
-  readonly output: ManualOutput;
-  readonly clock: ManualClock;
-}
-
-function createWriter(): WriterFixture {
-  const output = manualOutput();
-  const clock = manualClock();
-  const lostLine = (count: number): string => `lost ${count}`;
-  return { writer: new LineWriter(output, clock, lostLine), output, clock };
-}
-
-Deno.test("write() keeps lines in order across pending and partial writes", async () => {
+Deno.test("write() continues a partial write before the queued lines", async () => {
   const { writer, output } = createWriter();
-  for (const line of ["eins", "zwei", "dréi"]) writer.write(line);
-  assertEquals(output.text(), "");
+  writer.write("first");
+  writer.write("queued");
+  assertEquals(output.text, "");
 
-  await output.take(2);
-  await output.take();
-  assertEquals(output.text(), "eins\n");
+  await output.completeWrite({ maxBytes: 2 });
+  await output.completeWrite();
 
-  // This ends in the middle of the two bytes of "é".
-  await output.take(7);
-  writer.write("vier");
-  await output.take();
-  await output.take();
-  assertEquals(output.text(), "eins\nzwei\ndréi\nvier\n");
+  assertEquals(output.text, "first\n");
+});
 
+Deno.test("write() keeps lines in order if a partial write ends inside a character", async () => {
+  const { writer, output } = createWriter();
+  for (const line of ["first", "second", "café"]) writer.write(line);
+  await output.completeWrite();
+
+  await output.completeWrite({ maxBytes: "second\ncaf".length + 1 });
+  writer.write("last");
+  await output.completeWrite();
+  await output.completeWrite();
+
+  assertEquals(output.text, "first\nsecond\ncafé\nlast\n");
   await writer.close();
 });
 
-Deno.test("write() drops lines that exceed the queue, and logs their count in their place", async () => {
+Deno.test("write() replaces the lines that exceed the queue with their count", async () => {
   const { writer, output } = createWriter();
   writer.write("first");
-  const huge = "x".repeat(MAX_QUEUED_CHARS / 2);
 
-  for (let i = 0; i < 5; i++) writer.write(huge);
-  await output.take();
-  await output.take();
-  assertEquals(output.text(), `first\n${huge}\nlost 4\n`);
+  for (let i = 0; i < 5; i++) writer.write(HUGE_LINE);
+  await output.completeWrite();
+  await output.completeWrite();
+  assertEquals(output.text, `first\n${HUGE_LINE}\nlost 4\n`);
 
+  // The count is not repeated.
   writer.write("last");
-  await output.take();
-  assertEquals(output.text().endsWith("lost 4\nlast\n"), true);
-
+  await output.completeWrite();
+  assertEquals(output.text, `first\n${HUGE_LINE}\nlost 4\nlast\n`);
   await writer.close();
 });
 
 Deno.test("write() reuses the queue's capacity once lines have been written", async () => {
   const { writer, output } = createWriter();
-  const large = "x".repeat(MAX_QUEUED_CHARS / 2);
 
   for (let i = 0; i < 5; i++) {
-    writer.write(large);
-    await output.take();
+    writer.write(HUGE_LINE);
+    await output.completeWrite();
   }
-  assertEquals(output.text().length, 5 * (large.length + 1));
 
+  assertEquals(output.text, `${HUGE_LINE}\n`.repeat(5));
   await writer.close();
 });
 
-Deno.test("lines of a failed write are counted, and reported after the next successful one", async () => {
+Deno.test("write() reports the lines of failed writes with the next successful one", async () => {
   const { writer, output } = createWriter();
   writer.write("a");
   writer.write("b");
-
-  await output.fail();
-  await output.fail();
+  await output.failWrite();
+  await output.failWrite();
   writer.write("c");
-  await output.fail();
+  await output.failWrite();
+
   writer.write("d");
-  await output.take();
-  assertEquals(output.text(), "d\nlost 3\n");
+  await output.completeWrite();
+
+  assertEquals(output.text, "d\nlost 3\n");
   await writer.close();
 });
 
 Deno.test("flushSync() writes the queued lines in order", async () => {
   const { writer, output } = createWriter();
   writer.write("pending");
-  for (let i = 0; i < 9; i++) writer.write(`line ${i}`);
+  const queued = Array.from({ length: 9 }, (_, i) => `line ${i}`);
+  for (const line of queued) writer.write(line);
 
   writer.flushSync();
-  const lines = Array.from({ length: 9 }, (_, i) => `line ${i}\n`).join("");
-  assertEquals(output.text(), lines);
-  await output.take();
+
+  assertEquals(output.text, `${queued.join("\n")}\n`);
+  await output.completeWrite();
   await writer.close();
 });
 
-Deno.test("flushSync() does not mistake a busy process for a stalled reader", async () => {
-  const { output, clock } = createWriter();
-  let busyMs = 0;
-  const writer = new LineWriter(output, { after: clock.after, nowMs: () => busyMs }, String);
+Deno.test("flushSync() does not mistake a blocked event loop for a stalled output", async () => {
+  let nowMs = 0;
+  const { writer, output } = createWriter({ ...manualClock(), nowMs: () => nowMs });
   writer.write("pending");
-  writer.write("waits");
+  writer.write("queued");
 
-  // Time passes, but no timer fires, as when the event loop is blocked.
-  busyMs = FLUSH_TIMEOUT_MS + 1;
+  // Time passes, but no timer fires.
+  nowMs = FLUSH_TIMEOUT_MS + 1;
   writer.flushSync();
-  assertEquals(output.text(), "waits\n");
-  await output.take();
+
+  assertEquals(output.text, "queued\n");
+  await output.completeWrite();
   await writer.close();
 });
 
-Deno.test("flushSync() does not wait for a reader that has stalled", async () => {
+Deno.test("flushSync() leaves the lines queued if the output has stalled", async () => {
   const { writer, output, clock } = createWriter();
   writer.write("pending");
-  writer.write("waits");
+  writer.write("queued");
 
-  clock.advance(FLUSH_TIMEOUT_MS + 1);
+  clock.pass(FLUSH_TIMEOUT_MS + 1);
   writer.flushSync();
-  assertEquals(output.text(), "");
-  await output.take();
-  await output.take();
-  assertEquals(output.text(), "pending\nwaits\n");
+  assertEquals(output.text, "");
+
+  await output.completeWrite();
+  await output.completeWrite();
+  assertEquals(output.text, "pending\nqueued\n");
   await writer.close();
 });
 
-Deno.test("close() waits for queued lines, and ignores later ones", async () => {
+Deno.test("close() writes only the lines from before it", async () => {
   const { writer, output, clock } = createWriter();
-  writer.write("a");
-  writer.write("b");
+  writer.write("pending");
+  writer.write("queued");
 
   const closed = writer.close();
   writer.write("too late");
-  await output.take();
-  await output.take();
+  await output.completeWrite();
+  await output.completeWrite();
   await closed;
-  assertEquals(output.text(), "a\nb\n");
-  assertEquals(clock.armed(), 0);
+
+  assertEquals(output.text, "pending\nqueued\n");
+  assertEquals(clock.timers(), 0, "no timer is left to keep the process alive");
 });
 
-Deno.test("close() gives up on a stalled reader after the timeout", async () => {
+Deno.test("close() gives up on a stalled output after the timeout", async () => {
   const { writer, output, clock } = createWriter();
-  writer.write("a");
-  writer.write("b");
-  const closed = writer.close();
+  writer.write("pending");
+  writer.write("queued");
 
-  clock.advance(FLUSH_TIMEOUT_MS);
+  const closed = writer.close();
+  clock.pass(FLUSH_TIMEOUT_MS);
   await closed;
   writer.flushSync();
-  assertEquals(output.text(), "");
-  await output.take();
+
+  assertEquals(output.text, "");
+  await output.completeWrite();
 });

@@ -1,4 +1,6 @@
-import { assert, assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
+// Tests the process-wide log. `logger(category)` writes events, each with a stable code such as "some_event", a message
+// and fields. Only debug events have no code.
+import { assert, assertEquals, assertNotMatch, assertStringIncludes, assertThrows } from "@std/assert";
 import { join } from "node:path";
 import { logger } from "./logger.ts";
 import { configureLogging, type Logging, type LoggingOptions } from "./logging.ts";
@@ -18,7 +20,7 @@ function textOutput(): TextOutput {
   return { write: (bytes) => Promise.resolve(write(bytes)), writeSync: write, text: () => text };
 }
 
-/** Runs `act` while its log is written, and returns the lines. */
+/** Configures logging (by default as text, from the level info), runs `act`, and returns the lines written. */
 async function linesOf(options: Partial<LoggingOptions>, act: (logging: Logging) => void): Promise<string[]> {
   const output = textOutput();
   const logging = configureLogging({
@@ -34,7 +36,7 @@ async function linesOf(options: Partial<LoggingOptions>, act: (logging: Logging)
     await logging.dispose();
   }
   const lines = output.text().split("\n");
-  assertEquals(lines.pop(), "");
+  assertEquals(lines.pop(), "", "the output ends with a newline");
   return lines;
 }
 
@@ -57,20 +59,21 @@ Deno.test("a line of text has level, node, category, message and fields", async 
   ]);
 });
 
-Deno.test("a line of JSON has the same content, and renames fields that collide with its own", async () => {
-  const lines = await linesOf({ format: "json" }, () => {
-    logger("raft").error("some_event", "Failed", {
-      term: 3,
-      peer: 2,
-      level: "high",
-      node: 9,
-      error: new TypeError("No"),
-    });
-  });
-  assertEquals(lines.length, 1);
+/** Like {@linkcode linesOf}, for an `act` that must write exactly one line. */
+async function lineOf(options: Partial<LoggingOptions>, act: () => void): Promise<string> {
+  const [line, ...others] = await linesOf(options, act);
+  assert(line !== undefined);
+  assertEquals(others, []);
+  return line;
+}
 
-  const { time, error, ...rest } = JSON.parse(lines[0] ?? "");
-  assertEquals(new Date(time).toISOString(), time);
+Deno.test("a line of JSON has time, level, node, category, message and fields", async () => {
+  const line = await lineOf({ format: "json" }, () => {
+    logger("raft").error("some_event", "Failed", { term: 3, peer: 2 });
+  });
+
+  const { time, ...rest } = JSON.parse(line);
+  assertEquals(time, new Date(time).toISOString());
   assertEquals(rest, {
     level: "error",
     node: 1,
@@ -80,10 +83,29 @@ Deno.test("a line of JSON has the same content, and renames fields that collide 
     code: "some_event",
     term: 3,
     peer: 2,
-    level_: "high",
-    node_: 9,
   });
-  assertEquals([error.name, error.message], ["TypeError", "No"]);
+});
+
+Deno.test("a line of JSON renames fields that collide with its own", async () => {
+  const line = await lineOf({ format: "json" }, () => {
+    logger("raft").error("some_event", "Failed", { level: "high", node: 9 });
+  });
+
+  const event = JSON.parse(line);
+  assertEquals(event.level, "error");
+  assertEquals(event.level_, "high");
+  assertEquals(event.node, 1);
+  assertEquals(event.node_, 9);
+});
+
+Deno.test("a line of JSON shows an error as an object with its stack", async () => {
+  const line = await lineOf({ format: "json" }, () => {
+    logger("raft").error("some_event", "Failed", { error: new TypeError("No") });
+  });
+
+  const { error } = JSON.parse(line);
+  assertEquals(error.name, "TypeError");
+  assertEquals(error.message, "No");
   assertStringIncludes(error.stack, "logging_test.ts");
 });
 
@@ -99,7 +121,7 @@ Deno.test("events below the level are not written", async () => {
   assertEquals(lines.map((line) => untimed(line).split(" ")[0]), ["WARNING", "ERROR", "FATAL"]);
 });
 
-Deno.test("the events kept for ctl logs have their code, and a debug event needs none", async () => {
+Deno.test("recent() returns the latest events as text", async () => {
   await linesOf({ level: "debug" }, (logging) => {
     logger("a").log("info", "some_event", "One", { term: 3 });
     logger("a").debug("Two");
@@ -110,27 +132,36 @@ Deno.test("the events kept for ctl logs have their code, and a debug event needs
 /** Line breaks, terminal escapes, invisible characters and a lone surrogate. */
 const HOSTILE = "a\nb\r\u001b[2J\u009b\u202e\u2028\u0000\u{e0001}\ud800c";
 
-for (const format of ["text", "json"] as const) {
-  Deno.test(`an event stays on one line of ${format}, whatever characters it contains`, async () => {
-    const node = { id: 1, name: `n${HOSTILE}` };
-    const lines = await linesOf({ format, node }, () => {
-      logger(["raft", HOSTILE]).fatal("some_event", HOSTILE, {
-        value: HOSTILE,
-        [HOSTILE]: { [HOSTILE]: [HOSTILE] },
-        error: new Error(HOSTILE),
-      });
-    });
-    assertEquals(lines.length, 1);
-    assertEquals(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/u.test(lines[0] ?? ""), false);
+/** Control, format and line separator characters, and lone surrogates. */
+const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/u;
 
-    if (format === "text") return;
-    const { message, value } = JSON.parse(lines[0] ?? "");
-    assertEquals([message, value], [HOSTILE, HOSTILE]);
+/** Logs an event that has {@linkcode HOSTILE} in every position. */
+function logHostileEvent(): void {
+  logger(["raft", HOSTILE]).fatal("some_event", HOSTILE, {
+    value: HOSTILE,
+    [HOSTILE]: { [HOSTILE]: [HOSTILE] },
+    error: new Error(HOSTILE),
+  });
+}
+
+Deno.test("a line of JSON escapes unprintable characters without losing them", async () => {
+  const line = await lineOf({ format: "json" }, logHostileEvent);
+
+  const { message, value } = JSON.parse(line);
+  assertEquals(message, HOSTILE);
+  assertEquals(value, HOSTILE);
+});
+
+for (const format of ["text", "json"] as const) {
+  Deno.test(`an event stays on one printable line of ${format}, whatever characters it contains`, async () => {
+    const line = await lineOf({ format, node: { id: 1, name: `n${HOSTILE}` } }, logHostileEvent);
+
+    assertNotMatch(line, UNPRINTABLE);
   });
 
   Deno.test(`no secret is written as ${format}`, async () => {
     const hidden = "hunter2hunter2hunter2";
-    const lines = await linesOf({ format }, () => {
+    const line = await lineOf({ format }, () => {
       const log = logger("api");
       log.error("some_event", `Refused: password=${hidden}`, {
         authorization: `Bearer ${hidden}`,
@@ -141,9 +172,8 @@ for (const format of ["text", "json"] as const) {
       });
     });
 
-    assertEquals(lines.length, 1);
-    assertEquals(lines[0]?.includes("hunter2"), false, lines[0]);
-    assertStringIncludes(lines[0] ?? "", "[redacted]");
+    assertNotMatch(line, /hunter2/);
+    assertStringIncludes(line, "[redacted]");
   });
 }
 
@@ -154,41 +184,53 @@ Deno.test("braces in a message are not placeholders", async () => {
   assertEquals(lines.map(untimed), ['INFO    node1 api: Got {"a": {term}} and {} code=some_event term=3']);
 });
 
-Deno.test("configureLogging() throws while logging is configured, and works again after dispose()", async () => {
-  const again = await linesOf({}, () => {
+Deno.test("configureLogging() throws while logging is configured", async () => {
+  const configureAgain = () => configureLogging({ level: "info", format: "text", node: { id: 1, name: "n" } });
+
+  const lines = await linesOf({}, () => {
     logger("a").info("some_event", "One");
-    assertThrows(
-      () => configureLogging({ level: "info", format: "text", node: { id: 1, name: "n" } }),
-      Error,
-      "configured already",
-    );
+    assertThrows(configureAgain, Error, "configured already");
   });
-
-  assertEquals(again.length, 1);
-  assertEquals((await linesOf({}, () => logger("a").info("some_event", "Two"))).length, 1);
-});
-
-Deno.test("events are discarded after logging has been disposed of", async () => {
-  const log = logger("late");
-  const lines = await linesOf({}, () => log.info("some_event", "In time"));
-
-  log.info("some_event", "Too late");
 
   assertEquals(lines.length, 1);
 });
 
-for (const how of ["exit", "dispose", "end"]) {
-  Deno.test(`all lines are written in order when the process ends by ${how}`, async () => {
-    // The script logs 2,000 numbered lines, and exits with code 7 if told to exit.
-    const script = join(import.meta.dirname ?? ".", "../../../tests/kits/server/observe/exit_script.ts");
-    const { code, stderr } = await new Deno.Command(Deno.execPath(), {
-      args: ["run", "-A", "--no-check", "--quiet", script, how],
-      stdout: "null",
-      stderr: "piped",
-    }).output();
-    const lines = new TextDecoder().decode(stderr).trimEnd().split("\n");
+Deno.test("configureLogging() works again after dispose()", async () => {
+  await linesOf({}, () => logger("a").info("some_event", "One"));
 
-    assertEquals(code, how === "exit" ? 7 : 0);
+  const lines = await linesOf({}, () => logger("a").info("some_event", "Two"));
+
+  assertEquals(lines.length, 1);
+});
+
+Deno.test("events are discarded after logging has been disposed of", async () => {
+  const output = textOutput();
+  const logging = configureLogging({ level: "info", format: "text", node: { id: 1, name: "node1" }, output });
+  const log = logger("late");
+  log.info("some_event", "In time");
+  await logging.dispose();
+
+  log.info("some_event", "Too late");
+
+  assertEquals(untimed(output.text()), "INFO    node1 late: In time code=some_event\n");
+});
+
+/** Logs 2,000 lines of JSON, numbered in their field `line`, and then ends as its argument says. */
+const EXIT_SCRIPT = join(import.meta.dirname ?? ".", "../../../tests/kits/server/observe/exit_script.ts");
+const ENDINGS = [
+  { name: "calls Deno.exit(7)", argument: "exit", exitCode: 7 },
+  { name: "disposes of its logging", argument: "dispose", exitCode: 0 },
+  { name: "runs to its end", argument: "end", exitCode: 0 },
+];
+
+for (const { name, argument, exitCode } of ENDINGS) {
+  Deno.test(`all lines are written in order if the process ${name}`, async () => {
+    const args = ["run", "-A", "--no-check", "--quiet", EXIT_SCRIPT, argument];
+
+    const { code, stderr } = await new Deno.Command(Deno.execPath(), { args }).output();
+
+    const lines = new TextDecoder().decode(stderr).trimEnd().split("\n");
+    assertEquals(code, exitCode);
     assertEquals(lines.map((line) => JSON.parse(line).line), Array.from({ length: 2000 }, (_, i) => i));
   });
 }

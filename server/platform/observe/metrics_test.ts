@@ -1,4 +1,6 @@
-import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
+// A MetricRegistry renders metrics in Prometheus' text format. `counter()`, `gauge()` and `histogram()` define a metric
+// without labels, and their plurals one with labels. `read()` defines metrics that are computed from a source.
+import { assertEquals, assertNotMatch, assertStringIncludes, assertThrows } from "@std/assert";
 import { InvariantError } from "../../../base/mod.ts";
 import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
 import { MAX_SERIES, MetricRegistry } from "./metrics.ts";
@@ -54,12 +56,20 @@ Deno.test("render() writes one series for each combination of label values", () 
   calls.with({ method: "GET", route: "/a" }).add();
   calls.with({ route: "/b", method: "GET" }).add();
   calls.with({ route: "/a", method: "GET" }).add();
+
+  const text = validated(metrics.render());
+
+  assertStringIncludes(text, 'calls_total{route="/a",method="GET"} 2\n');
+  assertStringIncludes(text, 'calls_total{route="/b",method="GET"} 1\n');
+});
+
+Deno.test("render() writes a histogram's labels on each of its series", () => {
+  const metrics = new MetricRegistry();
   const times = metrics.histograms({ name: "pgraft_time_seconds", help: "Times", labels: ["route"], bounds: [1] });
   times.with({ route: "/a" }).observe(2);
 
   const text = validated(metrics.render());
-  assertStringIncludes(text, 'calls_total{route="/a",method="GET"} 2\n');
-  assertStringIncludes(text, 'calls_total{route="/b",method="GET"} 1\n');
+
   assertStringIncludes(text, 'seconds_bucket{route="/a",le="1"} 0\n');
   assertStringIncludes(text, 'seconds_bucket{route="/a",le="+Inf"} 1\n');
   assertStringIncludes(text, 'seconds_count{route="/a"} 1\n');
@@ -99,7 +109,6 @@ Deno.test("read() calls its source once per rendering for all of its metrics", (
   metrics.read(() => ++sourceReads, [
     { name: "pgraft_a", help: "A", type: "gauge", read: (n) => n },
     { name: "pgraft_b_total", help: "B", type: "counter", read: (n) => n },
-    { name: "pgraft_c", help: "C", type: "gauge", read: () => null },
     { name: "pgraft_d", help: "D", type: "gauge", read: (n) => [{ labels: { peer: "2" }, value: n * 2 }] },
   ]);
   assertEquals(sourceReads, 0);
@@ -111,7 +120,18 @@ Deno.test("read() calls its source once per rendering for all of its metrics", (
   assertStringIncludes(text, "\npgraft_a 2\n");
   assertStringIncludes(text, "\npgraft_b_total 2\n");
   assertStringIncludes(text, '\npgraft_d{peer="2"} 4\n');
-  assertEquals(text.includes("pgraft_c"), false);
+});
+
+Deno.test("read() leaves out a metric whose value is null", () => {
+  const metrics = new MetricRegistry();
+  metrics.read(() => 1, [
+    { name: "pgraft_known", help: "Known", type: "gauge", read: (n) => n },
+    { name: "pgraft_unknown", help: "Unknown", type: "gauge", read: () => null },
+  ]);
+
+  const text = validated(metrics.render());
+
+  assertNotMatch(text, /pgraft_unknown/);
 });
 
 Deno.test("read() leaves its metrics out while there is no source", () => {
@@ -130,62 +150,84 @@ Deno.test("with() merges the series beyond the limit into one", () => {
   calls.with({ route: "/0" }).add();
 
   const text = validated(metrics.render());
-  const [headerLines, otherSeries, afterLastNewline] = [2, 1, 1];
-  assertEquals(text.split("\n").length, headerLines + MAX_SERIES + otherSeries + afterLastNewline);
+  const series = text.trimEnd().split("\n").filter((line) => !line.startsWith("#"));
+  assertEquals(series.length, MAX_SERIES + 1);
   assertStringIncludes(text, '{route="other"} 5\n');
   assertStringIncludes(text, '{route="/0"} 2\n');
 });
 
-Deno.test("a registry rejects duplicate names and invalid definitions", () => {
+Deno.test("MetricRegistry rejects a name that is taken", () => {
   const metrics = new MetricRegistry();
-  metrics.gauge({ name: "pgraft_taken", help: "Taken" });
-  const registrations: readonly (() => unknown)[] = [
-    () => metrics.counter({ name: "pgraft_taken", help: "Counter" }),
-    () => metrics.gauge({ name: "pgraft_taken", help: "Again" }),
-    () => metrics.gauge({ name: "pgraft_mute", help: "" }),
-    () => metrics.gauges({ name: "pgraft_g", help: "G", labels: ["le"] }),
-    () => metrics.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [2, 1] }),
-    () => metrics.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [1, Infinity] }),
-    () => metrics.read(() => 1, [{ name: "pgraft_taken", help: "Read", type: "gauge", read: (n) => n }]),
-  ];
+  const taken = { name: "pgraft_taken", help: "Taken" };
+  metrics.gauge(taken);
 
-  for (const register of registrations) assertThrows(register, InvariantError);
+  assertThrows(() => metrics.counter(taken), InvariantError);
+  assertThrows(() => metrics.gauge(taken), InvariantError);
+  assertThrows(() => metrics.read(() => 1, [{ ...taken, type: "gauge", read: (n) => n }]), InvariantError);
 });
 
-Deno.test("a counter rejects negative values and NaN, and a histogram rejects NaN", () => {
-  const metrics = new MetricRegistry();
-  const counter = metrics.counter({ name: "pgraft_jobs_total", help: "Jobs" });
-  const times = metrics.histogram({ name: "pgraft_time_seconds", help: "Times", bounds: [1] });
+Deno.test("MetricRegistry rejects an empty help text", () => {
+  assertThrows(() => new MetricRegistry().gauge({ name: "pgraft_mute", help: "" }), InvariantError);
+});
+
+Deno.test("MetricRegistry rejects a reserved label", () => {
+  assertThrows(() => new MetricRegistry().gauges({ name: "pgraft_g", help: "G", labels: ["le"] }), InvariantError);
+});
+
+Deno.test("MetricRegistry rejects histogram bounds that are not a finite ascending list", () => {
+  const histogram = { name: "pgraft_h_seconds", help: "H" };
+
+  assertThrows(() => new MetricRegistry().histogram({ ...histogram, bounds: [2, 1] }), InvariantError);
+  assertThrows(() => new MetricRegistry().histogram({ ...histogram, bounds: [1, Infinity] }), InvariantError);
+});
+
+Deno.test("a counter rejects an increment that is negative or NaN", () => {
+  const counter = new MetricRegistry().counter({ name: "pgraft_jobs_total", help: "Jobs" });
 
   assertThrows(() => counter.add(-1), InvariantError);
   assertThrows(() => counter.add(NaN), InvariantError);
+});
+
+Deno.test("a histogram rejects NaN", () => {
+  const times = new MetricRegistry().histogram({ name: "pgraft_time_seconds", help: "Times", bounds: [1] });
+
   assertThrows(() => times.observe(NaN), InvariantError);
 });
 
-Deno.test("scrape() returns all metrics, including those of a source that has no value yet", () => {
+/** Scrapes the metrics, and writes each sample as its label pairs followed by its value. */
+function summarizeScrape(metrics: MetricRegistry): { name: string; type: string; samples: string[] }[] {
+  return metrics.scrape().map(({ name, type, samples }) => ({
+    name,
+    type,
+    samples: samples.map(({ pairs, value }) => [...pairs.map((pair) => pair.join("=")), value].join(" ")),
+  }));
+}
+
+Deno.test("scrape() returns each metric with its samples", () => {
   const metrics = new MetricRegistry();
   metrics.counter({ name: "pgraft_jobs_total", help: "Jobs" }).add(2);
-  const levels = metrics.gauges({ name: "pgraft_level", help: "Level", labels: ["node"] });
-  levels.with({ node: "a" }).set(7);
+  metrics.gauges({ name: "pgraft_level", help: "Level", labels: ["node"] }).with({ node: "a" }).set(7);
   metrics.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] });
+
+  assertEquals(summarizeScrape(metrics), [
+    { name: "pgraft_jobs_total", type: "counter", samples: ["2"] },
+    { name: "pgraft_level", type: "gauge", samples: ["node=a 7"] },
+    // Two buckets, the sum and the count.
+    { name: "pgraft_size_bytes", type: "histogram", samples: ["le=1 0", "le=+Inf 0", "0", "0"] },
+  ]);
+});
+
+Deno.test("scrape() returns a metric without samples until its source has a value", () => {
+  const metrics = new MetricRegistry();
   let source: number | null = null;
   metrics.read(() => source, [{ name: "pgraft_term", help: "Term", type: "gauge", read: (value) => value }]);
 
-  /** Each metric as its name, its type, and its samples as [label pairs, value]. */
-  const read = (): unknown[] =>
-    metrics.scrape().map(({ name, type, samples }) => {
-      return [name, type, samples.map(({ pairs, value }) => [pairs, value])];
-    });
-
-  assertEquals(read(), [
-    ["pgraft_jobs_total", "counter", [[[], 2]]],
-    ["pgraft_level", "gauge", [[[["node", "a"]], 7]]],
-    ["pgraft_size_bytes", "histogram", [[[["le", "1"]], 0], [[["le", "+Inf"]], 0], [[], 0], [[], 0]]],
-    ["pgraft_term", "gauge", []],
-  ]);
-
+  const before = summarizeScrape(metrics);
   source = 3;
-  assertEquals(read().at(-1), ["pgraft_term", "gauge", [[[], 3]]]);
+  const after = summarizeScrape(metrics);
+
+  assertEquals(before, [{ name: "pgraft_term", type: "gauge", samples: [] }]);
+  assertEquals(after, [{ name: "pgraft_term", type: "gauge", samples: ["3"] }]);
 });
 
 Deno.test("reset() zeroes counters and histograms, but not gauges", () => {
@@ -197,17 +239,13 @@ Deno.test("reset() zeroes counters and histograms, but not gauges", () => {
   metrics.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] }).observe(5);
 
   metrics.reset();
-  const text = validated(metrics.render());
 
-  for (
-    const line of [
-      "pgraft_jobs_total 0",
-      "pgraft_level 7",
-      'pgraft_calls_total{route="/a"} 0',
-      "pgraft_size_bytes_sum 0",
-      "pgraft_size_bytes_count 0",
-    ]
-  ) assertStringIncludes(text, `${line}\n`);
+  const text = validated(metrics.render());
+  assertStringIncludes(text, "pgraft_jobs_total 0\n");
+  assertStringIncludes(text, "pgraft_level 7\n");
+  assertStringIncludes(text, 'pgraft_calls_total{route="/a"} 0\n');
+  assertStringIncludes(text, "pgraft_size_bytes_sum 0\n");
+  assertStringIncludes(text, "pgraft_size_bytes_count 0\n");
 });
 
 Deno.test("samples() returns a histogram's buckets, sum and count", () => {

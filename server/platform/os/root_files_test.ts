@@ -5,31 +5,36 @@ import { join } from "node:path";
 import { findAccount, type OsAccount } from "../../../base/mod.ts";
 import { chownEmptyDirectory, createDirectoryFor } from "./root_files.ts";
 
-const IS_ROOT = Deno.uid() === 0;
+const ROOT_UID = 0;
 
-interface Sandbox {
-  /** A directory that only root can write to, like /var/lib. */
-  readonly root: string;
-  readonly account: OsAccount;
+/** Defines a test that gets the user nobody, and a directory that only root can write to, like /var/lib. */
+function testAsRoot(name: string, run: (sandbox: string, user: OsAccount) => Promise<void>): void {
+  Deno.test(name, { ignore: Deno.uid() !== ROOT_UID }, async () => {
+    const user = findAccount("nobody");
+    if (user === null) throw new Error("There is no user nobody");
+    const sandbox = await Deno.makeTempDir({ prefix: "pgraft-roots-" });
+    try {
+      await Deno.chmod(sandbox, 0o755);
+      await run(sandbox, user);
+    } finally {
+      await Deno.remove(sandbox, { recursive: true });
+    }
+  });
 }
 
-async function withSandbox(run: (sandbox: Sandbox) => Promise<void>): Promise<void> {
-  const account = findAccount("nobody");
-  if (account === null) throw new Error("There is no user nobody");
-  const root = await Deno.makeTempDir({ prefix: "pgraft-roots-" });
-  try {
-    await Deno.chmod(root, 0o755);
-    await run({ root, account });
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
-}
-
-async function makeDirectory(path: string, mode: number, uid = 0): Promise<string> {
+async function makeDirectory(path: string, { mode = 0o755, owner = ROOT_UID } = {}): Promise<string> {
   await Deno.mkdir(path);
   await Deno.chmod(path, mode);
-  await Deno.chown(path, uid, uid);
+  await Deno.chown(path, owner, owner);
   return path;
+}
+
+/** Creates a symbolic link to `target` in `directory`, and returns its path. */
+async function makeLink(directory: string, target: string, { owner = ROOT_UID } = {}): Promise<string> {
+  const link = join(directory, "link");
+  await Deno.symlink(target, link);
+  await new Deno.Command("chown", { args: ["--no-dereference", String(owner), link] }).output();
+  return link;
 }
 
 /** The owner's UID for a directory (".") and everything below it. */
@@ -46,62 +51,92 @@ async function ownersIn(path: string): Promise<Record<string, number>> {
   return owners;
 }
 
-Deno.test({
-  name: "createDirectoryFor() creates a user's directory, but not through a link that another user could have made",
-  ignore: !IS_ROOT,
-  fn: () =>
-    withSandbox(async ({ root, account }) => {
-      const { uid } = account;
-      const created = join(root, "a", "b", "data");
-      assertEquals(await createDirectoryFor(created, account), true);
-      assertEquals(await ownersIn(join(root, "a")), { ".": 0, "b": 0, "b/data": uid });
-      assertEquals(((await Deno.stat(created)).mode ?? 0) & 0o777, 0o700);
-      assertEquals(await createDirectoryFor(created, account), false);
+testAsRoot("createDirectoryFor() gives the user only the last directory of a new path", async (sandbox, user) => {
+  const isCreated = await createDirectoryFor(join(sandbox, "a/b/data"), user);
 
-      // Another user could have planted a link to the victim in each of the other directories.
-      const victim = await makeDirectory(join(root, "victim"), 0o755);
-      const userOwned = await makeDirectory(join(root, "theirs"), 0o755, uid);
-      const worldWritable = await makeDirectory(join(root, "open"), 0o777);
-      const sticky = await makeDirectory(join(root, "sticky"), 0o1777);
-      await Deno.symlink(victim, join(userOwned, "link"));
-      await Deno.symlink(victim, join(worldWritable, "link"));
-      await Deno.symlink(victim, join(sticky, "link"));
-      await new Deno.Command("chown", { args: ["-h", String(uid), join(sticky, "link")] }).output();
-
-      for (const trap of [userOwned, worldWritable, sticky]) {
-        const path = join(trap, "link", "data");
-        assertEquals(await createDirectoryFor(path, account), false, path);
-      }
-      assertEquals(await ownersIn(victim), { ".": 0 });
-
-      // A link that only root can have created is followed.
-      await Deno.symlink("victim", join(root, "roots-link"));
-      const path = join(root, "roots-link", "data");
-      assertEquals(await createDirectoryFor(path, account), true);
-      assertEquals(await ownersIn(victim), { ".": 0, "data": uid });
-    }),
+  assertEquals(isCreated, true);
+  assertEquals(await ownersIn(join(sandbox, "a")), { ".": ROOT_UID, "b": ROOT_UID, "b/data": user.uid });
 });
 
-Deno.test({
-  name: "chownEmptyDirectory() hands over an empty directory, but not a used one or one below another user's",
-  ignore: !IS_ROOT,
-  fn: () =>
-    withSandbox(async ({ root, account }) => {
-      const { uid } = account;
-      const empty = await makeDirectory(join(root, "volume"), 0o755);
-      await makeDirectory(join(empty, "lost+found"), 0o700);
-      await chownEmptyDirectory(empty, account);
-      assertEquals(await ownersIn(empty), { ".": uid, "lost+found": 0 });
+testAsRoot("createDirectoryFor() makes the directory private", async (sandbox, user) => {
+  await createDirectoryFor(join(sandbox, "data"), user);
 
-      const other = await makeDirectory(join(root, "used"), 0o755);
-      await makeDirectory(join(other, "raft"), 0o755);
-      await chownEmptyDirectory(other, account);
-      assertEquals(await ownersIn(other), { ".": 0, "raft": 0 });
+  const { mode } = await Deno.stat(join(sandbox, "data"));
+  assertEquals((mode ?? 0) & 0o777, 0o700);
+});
 
-      // Whoever can write to the parent could swap the directory for another.
-      const userOwned = await makeDirectory(join(root, "theirs"), 0o755, uid);
-      const node = await makeDirectory(join(userOwned, "node"), 0o755);
-      await chownEmptyDirectory(node, account);
-      assertEquals(await ownersIn(node), { ".": 0 });
-    }),
+testAsRoot("createDirectoryFor() returns false if the directory exists", async (sandbox, user) => {
+  await createDirectoryFor(join(sandbox, "data"), user);
+
+  const isCreated = await createDirectoryFor(join(sandbox, "data"), user);
+
+  assertEquals(isCreated, false);
+});
+
+testAsRoot("createDirectoryFor() does not follow a link in another user's directory", async (sandbox, user) => {
+  const target = await makeDirectory(join(sandbox, "target"));
+  const link = await makeLink(await makeDirectory(join(sandbox, "theirs"), { owner: user.uid }), target);
+
+  const isCreated = await createDirectoryFor(join(link, "data"), user);
+
+  assertEquals(isCreated, false);
+  assertEquals(await ownersIn(target), { ".": ROOT_UID });
+});
+
+testAsRoot("createDirectoryFor() does not follow a link in a world-writable directory", async (sandbox, user) => {
+  const target = await makeDirectory(join(sandbox, "target"));
+  const link = await makeLink(await makeDirectory(join(sandbox, "open"), { mode: 0o777 }), target);
+
+  const isCreated = await createDirectoryFor(join(link, "data"), user);
+
+  assertEquals(isCreated, false);
+  assertEquals(await ownersIn(target), { ".": ROOT_UID });
+});
+
+testAsRoot("createDirectoryFor() does not follow another user's link in a sticky directory", async (sandbox, user) => {
+  const target = await makeDirectory(join(sandbox, "target"));
+  const sticky = await makeDirectory(join(sandbox, "sticky"), { mode: 0o1777 });
+  const link = await makeLink(sticky, target, { owner: user.uid });
+
+  const isCreated = await createDirectoryFor(join(link, "data"), user);
+
+  assertEquals(isCreated, false);
+  assertEquals(await ownersIn(target), { ".": ROOT_UID });
+});
+
+testAsRoot("createDirectoryFor() follows a link that only root can have created", async (sandbox, user) => {
+  const target = await makeDirectory(join(sandbox, "target"));
+  const link = await makeLink(sandbox, "target");
+
+  const isCreated = await createDirectoryFor(join(link, "data"), user);
+
+  assertEquals(isCreated, true);
+  assertEquals(await ownersIn(target), { ".": ROOT_UID, "data": user.uid });
+});
+
+testAsRoot("chownEmptyDirectory() hands over a directory that has only lost+found", async (sandbox, user) => {
+  const volume = await makeDirectory(join(sandbox, "volume"));
+  await makeDirectory(join(volume, "lost+found"), { mode: 0o700 });
+
+  await chownEmptyDirectory(volume, user);
+
+  assertEquals(await ownersIn(volume), { ".": user.uid, "lost+found": ROOT_UID });
+});
+
+testAsRoot("chownEmptyDirectory() leaves a directory with content alone", async (sandbox, user) => {
+  const used = await makeDirectory(join(sandbox, "used"));
+  await makeDirectory(join(used, "raft"));
+
+  await chownEmptyDirectory(used, user);
+
+  assertEquals(await ownersIn(used), { ".": ROOT_UID, "raft": ROOT_UID });
+});
+
+testAsRoot("chownEmptyDirectory() leaves a directory alone that another user could swap", async (sandbox, user) => {
+  const parent = await makeDirectory(join(sandbox, "theirs"), { owner: user.uid });
+  const directory = await makeDirectory(join(parent, "node"));
+
+  await chownEmptyDirectory(directory, user);
+
+  assertEquals(await ownersIn(directory), { ".": ROOT_UID });
 });

@@ -1,139 +1,155 @@
+// becomeUser() drops root's privileges. That cannot be undone, so a child process calls it, and reports what it can
+// still do. The steps of a test examine one such report. The tests run only as root.
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { findAccount } from "../../../base/mod.ts";
+import { findAccount, type OsAccount, present } from "../../../base/mod.ts";
 
-const IS_ROOT = Deno.uid() === 0;
+const ONLY_AS_ROOT = { ignore: Deno.uid() !== 0 };
+/** A port below 1024, which normally only root may listen on. */
 const LOW_PORT = 623;
-
-/**
- * Calls becomeUser() in a child process, because it cannot be undone. Reports the credentials of that process's
- * threads and of a program that it starts, and whether it can read root's file and listen on a privileged port.
- */
-const PROGRAM = `
-const [moduleUrl, account, lowPorts, port, secret] = Deno.args;
-const { becomeUser } = await import(moduleUrl);
-becomeUser(JSON.parse(account), { lowPorts: lowPorts === "true" });
-const fieldsOf = (text) => Object.fromEntries(
-  [...text.matchAll(/^(Uid|Gid|Groups|CapInh|CapPrm|CapEff|CapAmb):\\s*(.*)$/gm)].map(([, key, value]) => [key, value.trim()]),
-);
-const tasks = [...Deno.readDirSync("/proc/self/task")].map(({ name }) =>
-  fieldsOf(Deno.readTextFileSync("/proc/self/task/" + name + "/status")));
-const attempt = (run) => {
-  try { run(); return "done"; } catch (error) { return error.name; }
-};
-const listen = () => Deno.listen({ hostname: "127.0.0.1", port: Number(port) }).close();
-const later = new Worker("data:text/javascript," + encodeURIComponent(
-  "self.postMessage((() => { try { Deno.listen({ hostname: '127.0.0.1', port: " + port + " }).close(); return 'done'; } catch (error) { return error.name; } })())"
-), { type: "module" });
-const inThread = await new Promise((resolve) => later.onmessage = ({ data }) => resolve(data));
-later.terminate();
-const child = new Deno.Command("cat", { args: ["/proc/self/status"] }).outputSync();
-const spy = new Deno.Command("cat", { args: ["/proc/" + Deno.pid + "/environ"] }).outputSync();
-console.log(JSON.stringify({
-  tasks,
-  own: fieldsOf(Deno.readTextFileSync("/proc/thread-self/status")),
-  child: fieldsOf(new TextDecoder().decode(child.stdout)),
-  secret: attempt(() => Deno.readTextFileSync(secret)),
-  listens: attempt(listen),
-  inThread,
-  isSpiedOn: spy.success,
-}));
-`;
-
-interface Credentials {
-  readonly Uid: string;
-  readonly Gid: string;
-  readonly Groups: string;
-  readonly CapInh: string;
-  readonly CapPrm: string;
-  readonly CapEff: string;
-  readonly CapAmb: string;
-}
-
-interface Report {
-  readonly tasks: readonly Credentials[];
-  readonly own: Credentials;
-  readonly child: Credentials;
-  readonly secret: string;
-  readonly listens: string;
-  readonly inThread: string;
-  readonly isSpiedOn: boolean;
-}
-
-async function runAs(name: string, { lowPorts }: { lowPorts: boolean }): Promise<Report> {
-  const root = await Deno.makeTempDir({ prefix: "pgraft-user-" });
-  try {
-    const [program, secret] = [join(root, "program.js"), join(root, "secret")];
-    await Deno.writeTextFile(program, PROGRAM);
-    await Deno.writeTextFile(secret, "root's own", { mode: 0o600 });
-    const moduleUrl = new URL("./user.ts", import.meta.url).href;
-    const account = JSON.stringify(findAccount(name));
-    const programArgs = [moduleUrl, account, String(lowPorts), String(LOW_PORT), secret];
-    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args: ["run", "-A", program, ...programArgs] })
-      .output();
-    const text = new TextDecoder().decode(stdout);
-    if (text === "") throw new Error(new TextDecoder().decode(stderr));
-    return JSON.parse(text);
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
-}
-
-/** The groups that the system gives a user, as `/proc` lists them. */
-async function groupsOf(name: string): Promise<string> {
-  const { stdout } = await new Deno.Command("id", { args: ["-G", name] }).output();
-  const groups = new TextDecoder().decode(stdout).trim().split(" ").map(Number);
-  return groups.sort((a, b) => a - b).join(" ");
-}
-
 // Capability sets, as /proc shows them.
 const NO_CAPABILITIES = "0".repeat(16);
 const CAP_NET_BIND_SERVICE = "400".padStart(16, "0");
 
-Deno.test({
-  name: "becomeUser() switches all threads to the user and its groups, and drops all capabilities",
-  ignore: !IS_ROOT,
-  async fn(): Promise<void> {
-    const account = findAccount("postgres") ?? findAccount("nobody");
-    if (account === null) throw new Error("There is no user to become");
-    const { name, uid, gid } = account;
-    const expected: Credentials = {
-      // The real, effective, saved and file system IDs.
-      Uid: Array(4).fill(uid).join("\t"),
-      Gid: Array(4).fill(gid).join("\t"),
-      Groups: await groupsOf(name),
-      CapInh: NO_CAPABILITIES,
-      CapPrm: NO_CAPABILITIES,
-      CapEff: NO_CAPABILITIES,
-      CapAmb: NO_CAPABILITIES,
-    };
-    // Many containers let every user bind low ports.
+/** The fields of /proc/PID/status with the IDs, and the inheritable, permitted, effective and ambient capabilities. */
+type Credentials = Record<"Uid" | "Gid" | "Groups" | "CapInh" | "CapPrm" | "CapEff" | "CapAmb", string>;
+
+/** What {@linkcode PROGRAM} prints. The outcome of an attempt is "done", or the name of its error. */
+interface Report {
+  readonly allThreads: readonly Credentials[];
+  readonly callingThread: Credentials;
+  readonly child: Credentials;
+  readonly readRootFile: string;
+  readonly listen: string;
+  readonly listenInNewThread: string;
+  readonly canChildReadEnvironment: boolean;
+}
+
+const PROGRAM = String.raw`
+import { becomeUser } from "${new URL("./user.ts", import.meta.url)}";
+
+const { account, lowPorts, rootFile } = JSON.parse(Deno.args[0]);
+becomeUser(account, { lowPorts });
+
+function attempt(run) {
+  try { run(); return "done"; } catch (error) { return error.name; }
+}
+function listen() {
+  Deno.listen({ hostname: "127.0.0.1", port: ${LOW_PORT} }).close();
+}
+async function listenInNewThread() {
+  const source = "self.postMessage((" + attempt + ")(" + listen + "))";
+  const worker = new Worker("data:text/javascript," + encodeURIComponent(source), { type: "module" });
+  const { data } = await new Promise((resolve) => worker.onmessage = resolve);
+  worker.terminate();
+  return data;
+}
+function parseCredentials(status) {
+  const fields = status.matchAll(/^(Uid|Gid|Groups|CapInh|CapPrm|CapEff|CapAmb):\s*(.*)$/gm);
+  return Object.fromEntries(fields.map(([, key, value]) => [key, value.trim()]));
+}
+const readCredentials = (task) => parseCredentials(Deno.readTextFileSync(task + "/status"));
+const cat = (path) => new Deno.Command("cat", { args: [path] }).outputSync();
+
+console.log(JSON.stringify({
+  allThreads: [...Deno.readDirSync("/proc/self/task")].map(({ name }) => readCredentials("/proc/self/task/" + name)),
+  listenInNewThread: await listenInNewThread(),
+  child: parseCredentials(new TextDecoder().decode(cat("/proc/self/status").stdout)),
+  canChildReadEnvironment: cat("/proc/" + Deno.pid + "/environ").success,
+  callingThread: readCredentials("/proc/thread-self"),
+  readRootFile: attempt(() => Deno.readTextFileSync(rootFile)),
+  listen: attempt(listen),
+}));
+`;
+
+async function runAs(account: OsAccount, { lowPorts }: { lowPorts: boolean }): Promise<Report> {
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-user-" });
+  try {
+    const program = join(directory, "program.js");
+    const rootFile = join(directory, "secret");
+    await Deno.writeTextFile(program, PROGRAM);
+    await Deno.writeTextFile(rootFile, "root's own", { mode: 0o600 });
+    const args = ["run", "-A", program, JSON.stringify({ account, lowPorts, rootFile })];
+    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args }).output();
+    if (stdout.length === 0) throw new Error(new TextDecoder().decode(stderr));
+    return JSON.parse(new TextDecoder().decode(stdout));
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+}
+
+/** The credentials of a process that runs as this user, with the user's groups and without capabilities. */
+async function plainCredentialsOf({ name, uid, gid }: OsAccount): Promise<Credentials> {
+  const { stdout } = await new Deno.Command("id", { args: ["-G", name] }).output();
+  const groups = new TextDecoder().decode(stdout).trim().split(" ").map(Number);
+  return {
+    // The real, effective, saved and file system IDs.
+    Uid: Array(4).fill(uid).join("\t"),
+    Gid: Array(4).fill(gid).join("\t"),
+    Groups: groups.sort((a, b) => a - b).join(" "),
+    CapInh: NO_CAPABILITIES,
+    CapPrm: NO_CAPABILITIES,
+    CapEff: NO_CAPABILITIES,
+    CapAmb: NO_CAPABILITIES,
+  };
+}
+
+Deno.test("becomeUser()", ONLY_AS_ROOT, async (t) => {
+  const account = present(findAccount("postgres") ?? findAccount("nobody"), "a user to become");
+  const plain = await plainCredentialsOf(account);
+
+  const report = await runAs(account, { lowPorts: false });
+
+  await t.step("gives every thread the user's plain credentials", () => {
+    assertEquals(report.callingThread, plain);
+    for (const thread of report.allThreads) assertEquals(thread, plain);
+  });
+
+  await t.step("gives child processes the user's plain credentials", () => {
+    assertEquals(report.child, plain);
+  });
+
+  await t.step("loses access to root's files", () => {
+    assertEquals(report.readRootFile, "PermissionDenied");
+  });
+
+  await t.step("loses access to privileged ports", async () => {
+    // Many containers let every user listen on low ports.
     const firstUnprivilegedPort = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
-    const lowPort = Number(firstUnprivilegedPort) > LOW_PORT ? "PermissionDenied" : "done";
+    const expected = Number(firstUnprivilegedPort) > LOW_PORT ? "PermissionDenied" : "done";
 
-    const report = await runAs(name, { lowPorts: false });
+    assertEquals(report.listen, expected);
+    assertEquals(report.listenInNewThread, expected);
+  });
 
-    assertEquals(report, {
-      tasks: report.tasks.map(() => expected),
-      own: expected,
-      child: expected,
-      secret: "PermissionDenied",
-      listens: lowPort,
-      inThread: lowPort,
-      isSpiedOn: false,
-    });
-  },
+  await t.step("hides its environment from the user's other processes", () => {
+    assertEquals(report.canChildReadEnvironment, false);
+  });
 });
 
-Deno.test({
-  name: "becomeUser() with lowPorts keeps CAP_NET_BIND_SERVICE for later threads, but not for child processes",
-  ignore: !IS_ROOT,
-  async fn(): Promise<void> {
-    const { own, child, ...report } = await runAs("nobody", { lowPorts: true });
+Deno.test("becomeUser() with lowPorts", ONLY_AS_ROOT, async (t) => {
+  const report = await runAs(present(findAccount("nobody"), "the user nobody"), { lowPorts: true });
 
-    assertEquals([own.CapPrm, own.CapEff], [CAP_NET_BIND_SERVICE, CAP_NET_BIND_SERVICE]);
-    assertEquals([child.CapPrm, child.CapEff], [NO_CAPABILITIES, NO_CAPABILITIES]);
-    assertEquals([report.listens, report.inThread], ["done", "done"]);
-    assertEquals([report.secret, report.isSpiedOn], ["PermissionDenied", false]);
-  },
+  await t.step("keeps only CAP_NET_BIND_SERVICE", () => {
+    assertEquals(report.callingThread.CapPrm, CAP_NET_BIND_SERVICE);
+    assertEquals(report.callingThread.CapEff, CAP_NET_BIND_SERVICE);
+  });
+
+  await t.step("passes no capability to child processes", () => {
+    assertEquals(report.child.CapPrm, NO_CAPABILITIES);
+    assertEquals(report.child.CapEff, NO_CAPABILITIES);
+  });
+
+  await t.step("keeps access to privileged ports, also in new threads", () => {
+    assertEquals(report.listen, "done");
+    assertEquals(report.listenInNewThread, "done");
+  });
+
+  await t.step("loses access to root's files", () => {
+    assertEquals(report.readRootFile, "PermissionDenied");
+  });
+
+  await t.step("hides its environment from the user's other processes", () => {
+    assertEquals(report.canChildReadEnvironment, false);
+  });
 });

@@ -1,4 +1,5 @@
-// A node's directory has a `format` file with the feature level that is needed to read it.
+// A node's directory has a `format` file with the feature level (the version of the stored formats) that is needed to
+// read it. markDirectory() writes that file. refuseOtherFormat() only checks it, and returns the level.
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
 import { NEWEST_LEVEL } from "./level.ts";
@@ -21,28 +22,42 @@ async function withFiles(files: Files, run: (directory: string) => Promise<void>
   }
 }
 
-const REFUSED: readonly [what: string, files: Files, message: string][] = [
-  ["a Raft log but no format file", { "raft/1.log": "" }, FORMAT_FILE_DAMAGED],
-  ["agent state but no format file", { "ha/agent.json": "{}" }, FORMAT_FILE_DAMAGED],
-  ["a damaged format file", { format: "" }, FORMAT_FILE_DAMAGED],
-  ["a higher level", { format: "level 1000 since 7.1.0\n" }, "requires pgraft 7.1.0 or later"],
-];
-
-for (const [what, files, message] of REFUSED) {
-  Deno.test(`a data directory with ${what} is rejected`, () =>
-    withFiles(files, async (directory) => {
-      await assertRejects(() => markDirectory(directory), Error, message);
-      await assertRejects(() => refuseOtherFormat(directory), Error, message);
-    }));
+/** Asserts that both functions reject the directory. */
+async function assertDirectoryRejected(directory: string, message: string): Promise<void> {
+  await assertRejects(() => markDirectory(directory), Error, message);
+  await assertRejects(() => refuseOtherFormat(directory), Error, message);
 }
 
-Deno.test("a new data directory is marked with a level that never decreases", () =>
+Deno.test("a directory with a Raft log but no format file is rejected", () =>
+  withFiles({ "raft/1.log": "" }, (directory) => assertDirectoryRejected(directory, FORMAT_FILE_DAMAGED)));
+
+Deno.test("a directory with failover state but no format file is rejected", () =>
+  withFiles({ "ha/agent.json": "{}" }, (directory) => assertDirectoryRejected(directory, FORMAT_FILE_DAMAGED)));
+
+Deno.test("a directory with an empty format file is rejected", () =>
+  withFiles({ format: "" }, (directory) => assertDirectoryRejected(directory, FORMAT_FILE_DAMAGED)));
+
+Deno.test("a directory of a future level is rejected with the version that it requires", () =>
+  withFiles(
+    { format: "level 1000 since 7.1.0\n" },
+    (directory) => assertDirectoryRejected(directory, "requires pgraft 7.1.0 or later"),
+  ));
+
+Deno.test("markDirectory() gives level 0 to a directory that has files but no state yet", () =>
   withFiles({ "node.crt": "", "raft/lost+found/x": "" }, async (directory) => {
     await markDirectory(directory);
+
+    // Without a format file, a Raft log would get the directory rejected.
     await Deno.writeTextFile(join(directory, "raft", "1.log"), "");
     assertEquals(await refuseOtherFormat(directory), 0);
+  }));
 
-    await markDirectory(directory, NEWEST_LEVEL);
+Deno.test("markDirectory() never lowers the level", () =>
+  withFiles({}, async (directory) => {
     await markDirectory(directory);
+    await markDirectory(directory, NEWEST_LEVEL);
+
+    await markDirectory(directory);
+
     assertEquals(await refuseOtherFormat(directory), NEWEST_LEVEL.level);
   }));

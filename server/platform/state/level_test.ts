@@ -1,11 +1,13 @@
 // A feature level says which log entries a cluster may write, so that nodes of different releases can run together.
+// NEWEST_LEVEL is the highest that this build supports. The replicated state (a NodeMachine) consists of parts, and the
+// part LEVEL holds the cluster's level.
 import { assertEquals, assertMatch, assertRejects, assertThrows } from "@std/assert";
 import type { RaftOperation, RaftServer } from "../../../raft/mod.ts";
 import { applyTo } from "../../../tests/kits/server/node_kit.ts";
 import { NEWEST_LEVEL, whyUnfit } from "./level.ts";
 import { LEVEL, NodeMachine, valuePart } from "./machine.ts";
 import { MEMBER_TABLE } from "./member_table.ts";
-import { proposerOf } from "./propose.ts";
+import { type Proposer, proposerOf } from "./propose.ts";
 
 const UNSUPPORTED_STATE = "requires pgraft 7.0.0";
 
@@ -19,62 +21,99 @@ const COUNTER = valuePart<number, number, null>({
   apply: (count, step) => ({ state: count + step, result: null }),
 });
 
-/** A group of nodes 1 and 2 that commits at once. */
-function groupOf(machine: NodeMachine): RaftServer {
-  return {
+/** Proposes to a stub of a Raft group, which has the members 1 and 2, and applies each entry to `machine` at once. */
+function createProposer(machine: NodeMachine): Proposer {
+  const raft = {
     proposeOperation: (operation: RaftOperation) =>
       Promise.resolve({ result: machine.applyOperation(operation, machine.getLastAppliedIndex() + 1) }),
     status: () => ({ members: [{ id: 1 }, { id: 2 }] }),
-  } as unknown as RaftServer;
+  };
+  return proposerOf(raft as unknown as RaftServer, machine);
 }
 
-Deno.test("whyUnfit() accepts a level in the build's range or none, and explains the others", () => {
-  const reasonAt = (level: number): string => whyUnfit({ min: 2, max: 3 }, { level, since: "0.9.0" }) ?? "fits";
+/** Why a build that supports the levels 2 and 3 cannot run in a cluster of this level; null if it can. */
+function whyUnfitAt(level: number): string | null {
+  return whyUnfit({ min: 2, max: 3 }, { level, since: "0.9.0" });
+}
 
-  assertEquals([0, 2, 3].map(reasonAt), ["fits", "fits", "fits"]);
-  assertMatch(reasonAt(1), /reinstall the previous version, and run pgraft ctl upgrade level/);
-  assertMatch(reasonAt(4), /requires pgraft 0\.9\.0 or later/);
+const SNAPSHOT_INDEX = 1;
+
+function transferSnapshot({ from, to }: { from: NodeMachine; to: NodeMachine }): void {
+  const restore = to.restoreFromSnapshot(SNAPSHOT_INDEX);
+  for (const piece of from.createSnapshot(SNAPSHOT_INDEX)) restore.piece(piece);
+  restore.done();
+}
+
+Deno.test("whyUnfit() accepts a level in the build's range", () => {
+  assertEquals(whyUnfitAt(2), null);
+  assertEquals(whyUnfitAt(3), null);
 });
 
-Deno.test("a new cluster gets the level of the node that bootstraps it, and a newer node does not raise it", async () => {
+Deno.test("whyUnfit() accepts a new cluster, which has no level yet", () => {
+  assertEquals(whyUnfitAt(0), null);
+});
+
+Deno.test("whyUnfit() tells how to raise a level that is too low", () => {
+  assertMatch(whyUnfitAt(1) ?? "", /reinstall the previous version, and run pgraft ctl upgrade level/);
+});
+
+Deno.test("whyUnfit() names the version that a higher level requires", () => {
+  assertMatch(whyUnfitAt(4) ?? "", /requires pgraft 0\.9\.0 or later/);
+});
+
+Deno.test("the first proposal gives a new cluster this build's level", async () => {
   const machine = new NodeMachine([COUNTER]);
-  await proposerOf(groupOf(machine), machine).propose(COUNTER, 1);
+
+  await createProposer(machine).propose(COUNTER, 1);
+
+  assertEquals(machine.get(LEVEL), NEWEST_LEVEL);
+  assertEquals(machine.get(COUNTER), 1);
+});
+
+Deno.test("a newer node's attempt to set the first level does not raise an existing one", async () => {
+  const machine = new NodeMachine([COUNTER]);
+  await createProposer(machine).propose(COUNTER, 1);
+
   applyTo(machine, LEVEL, { ...FUTURE_LEVEL, isFirst: true });
 
-  assertEquals([machine.get(LEVEL), machine.get(COUNTER)], [NEWEST_LEVEL, 1]);
+  assertEquals(machine.get(LEVEL), NEWEST_LEVEL);
 });
 
 Deno.test("a command that needs a higher level is rejected, naming the node to upgrade", async () => {
   const machine = new NodeMachine([MEMBER_TABLE, COUNTER]);
-  const proposer = proposerOf(groupOf(machine), machine);
-  for (const [id, maxLevel] of [[1, FUTURE_LEVEL.level], [2, NEWEST_LEVEL.level]] as const) {
-    await proposer.propose(MEMBER_TABLE, { id, name: `db${id}`, api: "", kind: "witness", version: "", maxLevel });
-  }
+  const proposer = createProposer(machine);
+  const member = { api: "", kind: "witness", version: "" } as const;
+  await proposer.propose(MEMBER_TABLE, { ...member, id: 1, name: "db1", maxLevel: FUTURE_LEVEL.level });
+  await proposer.propose(MEMBER_TABLE, { ...member, id: 2, name: "db2", maxLevel: NEWEST_LEVEL.level });
 
   await assertRejects(() => proposer.propose(COUNTER, -1), Error, "upgrade pgraft on db2, and run");
+
   assertEquals(machine.get(COUNTER), 0);
 });
 
-Deno.test("a log entry or snapshot of a higher level fails with the version that it requires", () => {
+Deno.test("a log entry of a higher level fails with the version that it requires", () => {
   const machine = new NodeMachine([]);
-  assertThrows(() => applyTo(machine, LEVEL, FUTURE_LEVEL), Error, UNSUPPORTED_STATE);
 
-  const [piece = new Uint8Array()] = LEVEL.snapshot(FUTURE_LEVEL, 1);
-  assertThrows(
-    () => machine.restoreFromSnapshot(1).piece(Uint8Array.of(LEVEL.id, ...piece)),
-    Error,
-    UNSUPPORTED_STATE,
-  );
+  assertThrows(() => applyTo(machine, LEVEL, FUTURE_LEVEL), Error, UNSUPPORTED_STATE);
+});
+
+Deno.test("a snapshot of a higher level fails with the version that it requires", () => {
+  const [encodedLevel = new Uint8Array()] = LEVEL.snapshot(FUTURE_LEVEL, SNAPSHOT_INDEX);
+  // Each piece of a snapshot begins with the ID of its part.
+  const piece = Uint8Array.of(LEVEL.id, ...encodedLevel);
+  const restore = new NodeMachine([]).restoreFromSnapshot(SNAPSHOT_INDEX);
+
+  assertThrows(() => restore.piece(piece), Error, UNSUPPORTED_STATE);
 });
 
 Deno.test("a snapshot omits parts above the cluster's level, so older and newer builds can exchange it", () => {
-  const [older, newer] = [new NodeMachine([]), new NodeMachine([{ ...COUNTER, level: FUTURE_LEVEL.level }])];
+  const older = new NodeMachine([]);
+  const newer = new NodeMachine([{ ...COUNTER, level: FUTURE_LEVEL.level }]);
   applyTo(newer, LEVEL, NEWEST_LEVEL);
 
-  for (const [from, to] of [[newer, older], [older, newer]] as const) {
-    const restore = to.restoreFromSnapshot(1);
-    for (const piece of from.createSnapshot(1)) restore.piece(piece);
-    restore.done();
-  }
-  assertEquals([older.level, newer.get(COUNTER)], [NEWEST_LEVEL.level, 0]);
+  transferSnapshot({ from: newer, to: older });
+  transferSnapshot({ from: older, to: newer });
+
+  assertEquals(older.level, NEWEST_LEVEL.level);
+  assertEquals(newer.get(COUNTER), 0);
 });

@@ -1,5 +1,7 @@
-// Tests the replicated state machine, which consists of named parts such as "kv", "log" and "tokens".
-import { assert, assertEquals, assertThrows } from "@std/assert";
+// Tests the replicated state machine, which consists of named parts such as "kv" (a key-value store), "log" (an
+// append-only list) and "tokens". An operation with an idempotency key is applied once, however often it is retried.
+// A snapshot is a sequence of pieces, each of which begins with the ID of its part.
+import { assertEquals, assertGreater, assertThrows } from "@std/assert";
 import { encodeJson, present } from "../../../base/mod.ts";
 import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
 import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
@@ -20,6 +22,7 @@ import { MEMBER_TABLE, type MemberInfo } from "./member_table.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
+// Sample commands for the parts "members" and "cluster". Their values do not matter.
 const INFO: MemberInfo = { id: 2, name: "node2", api: "10.0.0.2:8008", kind: "witness", version: "1.2.3", maxLevel: 1 };
 
 const REGISTER: ClusterCommand = {
@@ -45,39 +48,72 @@ function append(data: string): Uint8Array {
   return new TextEncoder().encode(data);
 }
 
-/** Returns a function that applies an operation to the named part, at the next log index. */
-function applierOf(
-  machine: NodeMachine,
-): (part: string, data: Uint8Array, idempotencyKey?: IdempotencyKey | null) => Uint8Array {
-  return (part, data, idempotencyKey = null) =>
-    machine.applyOperation(
-      {
-        kind: "custom",
-        data: encodePartOperation({
-          part: present(STATE_PARTS.find(({ name }) => name === part), part).id,
-          idempotencyKey,
-          data,
-        }),
-      },
-      machine.getLastAppliedIndex() + 1,
-      termOf(machine),
-    );
-}
-
-/** A term that increases every 100 entries. */
-function termOf(machine: NodeMachine): number {
-  return 1 + Math.floor(machine.getLastAppliedIndex() / 100);
-}
-
-function tokenOf(name: string): Uint8Array {
+function createToken(name: string): Uint8Array {
   return encodeJson({
     type: "create",
     token: { name, right: "read", prefix: "", hash: `hash of ${name}`, createdAtMs: 1, expiresAtMs: null },
   });
 }
 
-function keyOf(key: number, request: number): IdempotencyKey {
+/** The idempotency key number `key`, with the fingerprint of the request number `request`. */
+function keyOf(key: number, { request = key } = {}): IdempotencyKey {
   return { key: new Uint8Array(16).fill(key), fingerprint: new Uint8Array(16).fill(request) };
+}
+
+/** Applies a command to the named part as the next log entry, and returns the result. */
+function apply(
+  machine: NodeMachine,
+  partName: string,
+  command: Uint8Array,
+  idempotencyKey: IdempotencyKey | null = null,
+): Uint8Array {
+  const part = present(STATE_PARTS.find(({ name }) => name === partName), partName).id;
+  const data = encodePartOperation({ part, idempotencyKey, data: command });
+  const lastIndex = machine.getLastAppliedIndex();
+  // A long log spans several terms.
+  const term = 1 + Math.floor(lastIndex / 100);
+  return machine.applyOperation({ kind: "custom", data }, lastIndex + 1, term);
+}
+
+interface Snapshot {
+  readonly index: number;
+  readonly pieces: readonly Uint8Array[];
+}
+
+/** Takes a snapshot, and calls `afterPiece` each time that it has read a piece. */
+function takeSnapshot(machine: NodeMachine, afterPiece = (_count: number): void => {}): Snapshot {
+  const index = machine.getLastAppliedIndex();
+  const pieces: Uint8Array[] = [];
+  for (const piece of machine.createSnapshot(index)) {
+    pieces.push(piece);
+    afterPiece(pieces.length);
+  }
+  return { index, pieces };
+}
+
+function restore({ index, pieces }: Snapshot, target = new NodeMachine(STATE_PARTS)): NodeMachine {
+  const restoring = target.restoreFromSnapshot(index);
+  for (const piece of pieces) restoring.piece(piece);
+  restoring.done();
+  return target;
+}
+
+/** The number of keys in a populated machine, which is also the revision of its key-value store. */
+const KEY_COUNT = 200;
+
+/** Creates a machine with content in each part that {@linkcode contentOf} shows. */
+function createPopulatedMachine(): NodeMachine {
+  const machine = new NodeMachine(STATE_PARTS);
+  for (let n = 0; n < KEY_COUNT; n++) {
+    apply(machine, "kv", put(`key ${n}`, "before"), keyOf(n));
+    apply(machine, "log", append(`entry ${n}`));
+  }
+  apply(machine, "members", encodeJson(INFO));
+  apply(machine, "cluster", CLUSTER.commands.encode(REGISTER));
+  apply(machine, "secret", CLUSTER_SECRET.commands.encode({ type: "rotate", secret: "another", unknownTo: [] }));
+  apply(machine, "tokens", createToken("a"));
+  apply(machine, "tokens", createToken("b"));
+  return machine;
 }
 
 /** The state of a machine, in a form that can be compared. */
@@ -96,123 +132,107 @@ function contentOf(machine: NodeMachine): unknown {
   };
 }
 
-Deno.test("a retried request returns the first result and changes nothing", () => {
+Deno.test("a retried request returns its first result instead of being applied again", () => {
   const machine = new NodeMachine(STATE_PARTS);
-  const apply = applierOf(machine);
-  const idempotencyKey = keyOf(1, 1);
+  const first = apply(machine, "log", append("a"), keyOf(1));
+  apply(machine, "log", append("b"));
 
-  const first = apply("log", append("a"), idempotencyKey);
-  const plain = apply("log", append("b"));
-  const again = apply("log", append("a"), idempotencyKey);
+  const retried = apply(machine, "log", append("a"), keyOf(1));
 
-  // A result's first byte is its status.
-  assertEquals(first[0], IDEMPOTENCY_OK);
-  assertEquals(again, first);
-  assert(plain[0] !== undefined);
+  const [status] = first;
+  assertEquals(status, IDEMPOTENCY_OK);
+  assertEquals(retried, first);
   assertEquals(machine.get(REPLICATED_LOG).lastPosition(), 2);
+});
+
+Deno.test("a request without an idempotency key returns a result too", () => {
+  const result = apply(new NodeMachine(STATE_PARTS), "log", append("b"));
+
+  assertGreater(result.length, 0);
 });
 
 Deno.test("an idempotency key that is reused for another request is rejected", () => {
   const machine = new NodeMachine(STATE_PARTS);
-  const apply = applierOf(machine);
-  apply("kv", put("a", "1"), keyOf(1, 1));
+  apply(machine, "kv", put("a", "1"), keyOf(1, { request: 1 }));
 
-  assertEquals(apply("kv", put("a", "2"), keyOf(1, 2)), Uint8Array.of(IDEMPOTENCY_KEY_REUSED));
+  const result = apply(machine, "kv", put("a", "2"), keyOf(1, { request: 2 }));
+
+  assertEquals(result, Uint8Array.of(IDEMPOTENCY_KEY_REUSED));
   assertEquals(machine.get(KV).get("a")?.value, "1");
-  assertEquals(machine.getLastAppliedIndex(), 2);
+  assertEquals(machine.getLastAppliedIndex(), 2, "the rejected entry still counts as applied");
 });
 
 Deno.test("a snapshot is consistent across all parts, even if operations are applied while it is read", () => {
-  const machine = new NodeMachine(STATE_PARTS);
-  const apply = applierOf(machine);
-  for (let n = 0; n < 200; n++) {
-    apply("kv", put(`key ${n}`, "before"), keyOf(n, n));
-    apply("log", append(`entry ${n}`));
-  }
-  apply("members", encodeJson(INFO));
-  apply("cluster", CLUSTER.commands.encode(REGISTER));
-  apply("secret", CLUSTER_SECRET.commands.encode({ type: "rotate", secret: "another", unknownTo: [] }));
-  apply("tokens", tokenOf("a"));
-  apply("tokens", tokenOf("b"));
+  const machine = createPopulatedMachine();
   const before = contentOf(machine);
-  const index = machine.getLastAppliedIndex();
 
-  const pieces: Uint8Array[] = [];
-  let n = 0;
-  for (const piece of machine.createSnapshot(index)) {
-    pieces.push(piece);
-    apply("kv", put(`key ${n++}`, "after"));
-    apply("kv", put(`new ${n}`, "after"), keyOf(n, 250));
-    apply("log", append("after"));
-    apply("members", encodeJson({ ...INFO, name: `after ${n}` }));
-    apply("cluster", CLUSTER.commands.encode({ ...REGISTER, port: n }));
-    apply("tokens", tokenOf(`after ${n}`));
-  }
-  assert(n > 3, "nothing was applied in between");
+  const snapshot = takeSnapshot(machine, (n) => {
+    apply(machine, "kv", put(`key ${n - 1}`, "after"));
+    apply(machine, "kv", put(`new ${n}`, "after"), keyOf(KEY_COUNT + n));
+    apply(machine, "log", append("after"));
+    apply(machine, "members", encodeJson({ ...INFO, name: `after ${n}` }));
+    apply(machine, "cluster", CLUSTER.commands.encode({ ...REGISTER, port: n }));
+    apply(machine, "tokens", createToken(`after ${n}`));
+  });
 
-  const copy = new NodeMachine(STATE_PARTS);
-  const restore = copy.restoreFromSnapshot(index);
-  for (const piece of pieces) restore.piece(piece);
-  restore.done();
-  assertEquals(contentOf(copy), before);
+  assertGreater(snapshot.pieces.length, 3, "operations were applied between several pieces");
+  assertEquals(contentOf(restore(snapshot)), before);
+});
 
-  // The copy still recognizes a retry.
-  const retried = applierOf(copy)("kv", put("key 7", "before"), keyOf(7, 7));
-  assertEquals(retried[0], IDEMPOTENCY_OK);
-  assertEquals(copy.get(KV).revision(), 200);
+Deno.test("a restored machine recognizes the retry of a request from before the snapshot", () => {
+  const restored = restore(takeSnapshot(createPopulatedMachine()));
+
+  const [status] = apply(restored, "kv", put("key 7", "before"), keyOf(7));
+
+  assertEquals(status, IDEMPOTENCY_OK);
+  assertEquals(restored.get(KV).revision(), KEY_COUNT);
 });
 
 Deno.test("a restore replaces the state only when it is done", () => {
   const source = new NodeMachine(STATE_PARTS);
-  applierOf(source)("kv", put("new", "1"));
+  apply(source, "kv", put("new", "1"));
+  const snapshot = takeSnapshot(source);
   const target = new NodeMachine(STATE_PARTS);
-  const apply = applierOf(target);
-  apply("kv", put("old", "1"));
-  apply("members", encodeJson(INFO));
+  apply(target, "kv", put("old", "1"));
+  apply(target, "members", encodeJson(INFO));
   const before = contentOf(target);
 
-  const pieces = [...source.createSnapshot(1)];
-  const abandoned = target.restoreFromSnapshot(1);
-  for (const piece of pieces) abandoned.piece(piece);
+  const abandoned = target.restoreFromSnapshot(snapshot.index);
+  for (const piece of snapshot.pieces) abandoned.piece(piece);
   assertEquals(contentOf(target), before);
 
-  const restore = target.restoreFromSnapshot(1);
-  for (const piece of pieces) restore.piece(piece);
-  restore.done();
+  restore(snapshot, target);
   assertEquals(contentOf(target), contentOf(source));
 });
 
 Deno.test("restoring a snapshot without tokens removes the existing ones", () => {
   const source = new NodeMachine(STATE_PARTS);
-  const apply = applierOf(source);
-  apply("tokens", tokenOf("a"));
-  apply("tokens", encodeJson({ type: "revoke", name: "a" }));
-  const pieces = [...source.createSnapshot(2)];
-
+  apply(source, "tokens", createToken("a"));
+  apply(source, "tokens", encodeJson({ type: "revoke", name: "a" }));
   const target = new NodeMachine(STATE_PARTS);
-  applierOf(target)("tokens", tokenOf("old"));
-  const restore = target.restoreFromSnapshot(2);
-  for (const piece of pieces) restore.piece(piece);
-  restore.done();
+  apply(target, "tokens", createToken("old"));
+
+  restore(takeSnapshot(source), target);
+
   assertEquals(target.get(TOKENS).size, 0);
 });
 
 Deno.test("a snapshot with an unknown part is rejected", async (t) => {
-  const restore = new NodeMachine(STATE_PARTS).restoreFromSnapshot(1);
-  await assertWording(t, assertThrows(() => restore.piece(Uint8Array.of(99)), RangeError).message);
+  const unknownPartId = 99;
+
+  const error = assertThrows(() => restore({ index: 1, pieces: [Uint8Array.of(unknownPartId)] }), RangeError);
+
+  await assertWording(t, error.message);
 });
 
 Deno.test("a snapshot includes the state of the WAL archive", () => {
-  const [machine, copy] = [new NodeMachine(STATE_PARTS), new NodeMachine(STATE_PARTS)];
+  const machine = new NodeMachine(STATE_PARTS);
+  // Node 2 reports on its backup repository, which the command calls its target.
   const report = usableRepositoryReport();
   const command: ArchiveCommand = { type: "target", member: 2, report };
-  const data = new TextEncoder().encode(JSON.stringify(command));
+  apply(machine, "archive", encodeJson(command));
 
-  applierOf(machine)("archive", data);
-  const restore = copy.restoreFromSnapshot(1);
+  const restored = restore(takeSnapshot(machine));
 
-  for (const piece of machine.createSnapshot(1)) restore.piece(piece);
-  restore.done();
-
-  assertEquals(copy.get(ARCHIVE), { ...NO_ARCHIVE, targets: { 2: report } });
+  assertEquals(restored.get(ARCHIVE), { ...NO_ARCHIVE, targets: { 2: report } });
 });

@@ -1,6 +1,8 @@
-// A client can cancel a change by its idempotency key. These tests check that a change is either committed or
-// cancelled, never both.
+// A client can cancel an API call by its idempotency key, and the call must then be either committed or cancelled,
+// never both. A call proposes one or more steps to Raft, and the first claims the key. `beginCall()` claims it without
+// changing anything. `machine.change(key)` tells what has become of the call.
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { SERVE } from "../../../tests/wording/patterns/serve.ts";
 import { CLUSTER } from "../../ha/state.ts";
@@ -12,37 +14,31 @@ import { shortDigestOf } from "../http/digest.ts";
 import { Problem } from "../http/problem.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_OK } from "./idempotency.ts";
-import { NodeMachine, type StatePart } from "./machine.ts";
+import { NodeMachine } from "./machine.ts";
 import { Proposer } from "./propose.ts";
 
 const assertWording = wordingOf(import.meta.url);
 
-const ID = "change 1";
-const KEY = shortDigestOf(ID);
-const PUT = {
-  part: KV.id,
-  data: encodeKvOperation({ type: "put", key: "a", value: "b", returnPrevious: false }),
-} as const;
+const CALL_ID = "change 1";
+const KEY = shortDigestOf(CALL_ID);
+/** A write to the key-value store, whose revision therefore counts the steps that took effect. */
+const PUT = encodeKvOperation({ type: "put", key: "a", value: "b", returnPrevious: false });
 
 /** A Raft group of one node, and the operations that were proposed to it. */
 interface Group {
   machine: NodeMachine;
   readonly operations: PartOperation[];
-  readonly propose: Proposer["commit"];
+  readonly proposer: Proposer;
 }
 
 function createGroup(): Group {
   const operations: PartOperation[] = [];
-  const group: Group = {
-    machine: new NodeMachine(STATE_PARTS),
-    operations,
-    propose: (operation) => {
-      operations.push(operation);
-      const data = encodePartOperation(operation);
-      const result = group.machine.applyOperation({ kind: "custom", data }, operations.length);
-      return Promise.resolve(result);
-    },
-  };
+  const proposer = new Proposer((operation) => {
+    operations.push(operation);
+    const data = encodePartOperation(operation);
+    return Promise.resolve(group.machine.applyOperation({ kind: "custom", data }, operations.length));
+  });
+  const group: Group = { machine: new NodeMachine(STATE_PARTS), operations, proposer };
   return group;
 }
 
@@ -61,94 +57,148 @@ function permutationsOf<T>(items: readonly T[]): T[][] {
   return items.flatMap((first, i) => permutationsOf(items.toSpliced(i, 1)).map((rest) => [first, ...rest]));
 }
 
-type Entry = readonly [what: string, run: (group: Group) => Promise<boolean>];
+/** Two attempts at the same call, which differ in their fingerprints, and its cancellation. */
+type Action = "attempt A" | "attempt B" | "cancel";
 
-/** An attempt to commit the change. Running it returns whether it took effect. */
-function attempt(number: number): Entry {
-  const fingerprint = new Uint8Array(16).fill(number);
-  const idempotencyKey = { key: KEY, fingerprint };
-  const run = async ({ propose }: Group): Promise<boolean> =>
-    (await propose({ ...PUT, level: 0, idempotencyKey }, {}))[0] === IDEMPOTENCY_OK;
-  return [`attempt ${number}`, run];
+/** Commits an action, and returns whether it has succeeded. */
+async function commit({ proposer }: Group, action: Action): Promise<boolean> {
+  if (action === "cancel") return await proposer.cancel(KEY, NO_CALL_DEADLINE);
+  const fingerprint = new Uint8Array(16).fill(action === "attempt A" ? 7 : 8);
+  const operation = { part: KV.id, data: PUT, level: 0, idempotencyKey: { key: KEY, fingerprint } };
+  const [status] = await proposer.commit(operation, {});
+  return status === IDEMPOTENCY_OK;
 }
 
-const CANCEL: Entry = ["cancel", ({ propose }) => new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE)];
-
-Deno.test("the first of a change and its cancellation wins in every order, also across a snapshot", async () => {
-  for (const order of permutationsOf([attempt(7), attempt(8), CANCEL, CANCEL])) {
+/** Commits `first` and then `others` in every order, with a snapshot at every position, and checks each action. */
+async function commitInEveryOrder(
+  { first, others }: { first: Action; others: readonly Action[] },
+  check: (outcome: { machine: NodeMachine; action: Action; isFirst: boolean; hasSucceeded: boolean }) => void,
+): Promise<void> {
+  for (const order of permutationsOf(others).map((rest) => [first, ...rest])) {
     for (let snapshotAt = 0; snapshotAt <= order.length; snapshotAt++) {
       const group = createGroup();
-      assertEquals(group.machine.change(KEY), { kind: "unknown" });
-
-      const isCancelled = order[0] === CANCEL;
-      const names = order.map(([name]) => name).join(", ");
-
-      for (const [index, [name, run]] of order.entries()) {
+      for (const [index, action] of order.entries()) {
         if (index === snapshotAt) restoreFromSnapshot(group);
-        const expected = index === 0 || isCancelled && name === "cancel";
-        assertEquals(await run(group), expected, `${name} in ${names}`);
-        const kind = isCancelled ? "cancelled" : "committed";
-        assertEquals(group.machine.change(KEY), { kind }, names);
-        const effects = isCancelled ? 0 : 1;
-        assertEquals(group.machine.get(KV).revision(), effects, names);
+        const hasSucceeded = await commit(group, action);
+        check({ machine: group.machine, action, isFirst: index === 0, hasSucceeded });
       }
     }
   }
-});
+}
 
-/** The deadline of an API call with this idempotency key. */
-function callOf(id: string | null): ReturnType<typeof createCallDeadline> {
+/** Starts an attempt at an API call. A call without an ID has no idempotency key. */
+function startAttempt(id: string | null = CALL_ID): ReturnType<typeof createCallDeadline> {
   return createCallDeadline({ nowMs: () => 0, endMs: 1, signal: null, id });
 }
 
-Deno.test("no step of a cancelled call is committed", async () => {
-  const group = createGroup();
-  await new Proposer(group.propose).cancel(KEY, NO_CALL_DEADLINE);
-  const steps = [
-    () => new Proposer(group.propose).proposeStep(KV, PUT.data, callOf(ID)),
-    () => new Proposer(group.propose).beginCall(callOf(ID)),
-  ];
-
-  for (const step of steps) {
-    assertMatch((await assertRejects(step, Problem)).message, SERVE.requestHadNoEffect);
-  }
-  assertEquals(group.machine.get(KV).revision(), 0);
+Deno.test("the outcome of a call is unknown until its key is claimed", () => {
+  assertEquals(createGroup().machine.change(KEY), { kind: "unknown" });
 });
 
-Deno.test("only the first step of a call carries its key, and each attempt takes its own steps", async () => {
-  const group = createGroup();
-  const { propose, operations } = group;
-  const call = callOf(ID);
-  await new Proposer(propose).proposeStep(KV, PUT.data, call);
-  await new Proposer(propose).proposeStep(KV, PUT.data, call);
-  await new Proposer(propose).beginCall(call);
-  assertEquals(operations.map(({ idempotencyKey }) => idempotencyKey !== null), [true, false]);
+for (const [first, second] of [["attempt A", "attempt B"], ["attempt B", "attempt A"]] as const) {
+  Deno.test(`a call stays committed once, whatever follows its ${first}`, () =>
+    commitInEveryOrder({ first, others: [second, "cancel", "cancel"] }, ({ machine, isFirst, hasSucceeded }) => {
+      assertEquals(hasSucceeded, isFirst, "only the first action succeeds");
+      assertEquals(machine.change(KEY), { kind: "committed" });
+      assertEquals(machine.get(KV).revision(), 1);
+    }));
+}
 
-  await new Proposer(propose).proposeStep(KV, PUT.data, callOf(ID));
-  await new Proposer(propose).proposeStep(KV, PUT.data, callOf(null));
-  assertEquals(group.machine.get(KV).revision(), 4);
-  assertEquals(await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE), false);
+Deno.test("a call stays cancelled, whatever follows its cancellation", () =>
+  commitInEveryOrder({ first: "cancel", others: ["attempt A", "attempt B", "cancel"] }, (outcome) => {
+    assertEquals(outcome.hasSucceeded, outcome.action === "cancel", "only cancellations succeed");
+    assertEquals(outcome.machine.change(KEY), { kind: "cancelled" });
+    assertEquals(outcome.machine.get(KV).revision(), 0);
+  }));
+
+Deno.test("proposeStep() commits nothing for a cancelled call", async () => {
+  const { machine, proposer } = createGroup();
+  await proposer.cancel(KEY, NO_CALL_DEADLINE);
+
+  const problem = await assertRejects(() => proposer.proposeStep(KV, PUT, startAttempt()), Problem);
+
+  assertMatch(problem.message, SERVE.requestHadNoEffect);
+  assertEquals(machine.get(KV).revision(), 0);
 });
 
-Deno.test("a change that the state machine refuses is recorded as refused, with the reason", async (t) => {
-  const refused = [
-    [KV, Uint8Array.of(255)],
-    [CLUSTER, { type: "configure", after: 0 }],
-  ] as const;
-  for (const [part, command] of refused) {
-    const { machine, propose } = createGroup();
-    await new Proposer(propose).proposeStep(part as StatePart, command, callOf(ID));
-    const change = machine.change(KEY);
-    assertEquals(change.kind, "refused");
-    await assertWording(t, change);
-  }
+Deno.test("beginCall() rejects a cancelled call", async () => {
+  const { proposer } = createGroup();
+  await proposer.cancel(KEY, NO_CALL_DEADLINE);
+
+  const problem = await assertRejects(() => proposer.beginCall(startAttempt()), Problem);
+
+  assertMatch(problem.message, SERVE.requestHadNoEffect);
 });
 
-Deno.test("a call that has begun cannot be cancelled, and may be begun again", async () => {
-  const { machine, propose } = createGroup();
-  for (let attempts = 0; attempts < 2; attempts++) {
-    await new Proposer(propose).beginCall(callOf(ID));
-    assertEquals(await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE), false);
-    assertEquals(machine.change(KEY), { kind: "started" });
-  }
+Deno.test("only the first step of an attempt claims the key", async () => {
+  const { proposer, operations } = createGroup();
+  const attempt = startAttempt();
+
+  await proposer.proposeStep(KV, PUT, attempt);
+  await proposer.proposeStep(KV, PUT, attempt);
+  await proposer.beginCall(attempt);
+
+  // beginCall() has had nothing left to propose.
+  assertEquals(operations.map(({ idempotencyKey }) => idempotencyKey?.key ?? null), [KEY, null]);
+});
+
+Deno.test("the steps of every attempt take effect", async () => {
+  const { machine, proposer } = createGroup();
+  const first = startAttempt();
+  const retry = startAttempt();
+  const withoutKey = startAttempt(null);
+
+  for (const attempt of [first, first, retry, withoutKey]) await proposer.proposeStep(KV, PUT, attempt);
+
+  assertEquals(machine.get(KV).revision(), 4);
+});
+
+Deno.test("cancel() fails once a step has been committed", async () => {
+  const { proposer } = createGroup();
+  await proposer.proposeStep(KV, PUT, startAttempt());
+
+  const isCancelled = await proposer.cancel(KEY, NO_CALL_DEADLINE);
+
+  assertEquals(isCancelled, false);
+});
+
+Deno.test("cancel() fails once a call has begun", async () => {
+  const { machine, proposer } = createGroup();
+  await proposer.beginCall(startAttempt());
+
+  const isCancelled = await proposer.cancel(KEY, NO_CALL_DEADLINE);
+
+  assertEquals(isCancelled, false);
+  assertEquals(machine.change(KEY), { kind: "started" });
+});
+
+Deno.test("a call may be begun again after a failed cancellation", async () => {
+  const { machine, proposer } = createGroup();
+  await proposer.beginCall(startAttempt());
+  await proposer.cancel(KEY, NO_CALL_DEADLINE);
+
+  await proposer.beginCall(startAttempt());
+
+  assertEquals(await proposer.cancel(KEY, NO_CALL_DEADLINE), false);
+  assertEquals(machine.change(KEY), { kind: "started" });
+});
+
+Deno.test("a malformed key-value operation is recorded as refused, with the reason", async (t) => {
+  const { machine, proposer } = createGroup();
+
+  await proposer.proposeStep(KV, Uint8Array.of(255), startAttempt());
+
+  assertEquals(machine.change(KEY).kind, "refused");
+  await assertWording(t, machine.change(KEY));
+});
+
+Deno.test("configuring a cluster that has no database yet is recorded as refused, with the reason", async (t) => {
+  const { machine, proposer } = createGroup();
+  // It is refused before its other fields are read.
+  const command = { type: "configure", after: 0 } as ClusterCommand;
+
+  await proposer.proposeStep(CLUSTER, command, startAttempt());
+
+  assertEquals(machine.change(KEY).kind, "refused");
+  await assertWording(t, machine.change(KEY));
 });

@@ -3,36 +3,58 @@
 import { assertEquals } from "@std/assert";
 import { FileWatcher } from "./file_watcher.ts";
 
-/** What each poll reads ("!" begins an error), and what the watcher reports. The file initially contains "old". */
-const CASES: [what: string, reads: string[], expected: string[]][] = [
-  ["an unchanged file", ["old", "old", "old"], []],
-  ["a lasting change", ["new", "new", "new"], ["loaded new"]],
-  ["a half-written file, and then the whole", ["half", "new", "new"], ["loaded new"]],
-  ["changes that are reverted at once", ["new", "old", "new", "old"], []],
-  ["two changes", ["a", "a", "b", "b"], ["loaded a", "loaded b"]],
-  ["a file that is missing for one poll", ["!missing", "old"], []],
-  ["a file that stays missing", ["!missing", "!missing", "!missing"], ["failed missing"]],
-  [
-    "a file that is invalid, then missing, then valid",
-    ["!wrong", "!wrong", "!missing", "!missing", "new", "new"],
-    ["failed wrong", "failed missing", "loaded new"],
-  ],
-  ["a failure that recurs", ["!a", "!a", "old", "!a", "!a"], ["failed a", "failed a"]],
-];
+const MISSING = new Error("missing");
+const INVALID = new Error("invalid");
 
-for (const [what, reads, expected] of CASES) {
-  Deno.test(`FileWatcher reports ${expected.join(", ") || "nothing"} for ${what}`, async () => {
-    const reports: string[] = [];
-    let readCount = 0;
-    const watcher = new FileWatcher("old", () => {
-      const text = reads[readCount++] ?? "";
-      return text.startsWith("!") ? Promise.reject(new Error(text.slice(1))) : Promise.resolve(text);
-    }, (why) => reports.push(`failed ${why}`));
-    watcher.onChange(() => reports.push(`loaded ${watcher.current()}`));
+/** Watches a file that contains "old". Polls it once for each of `reads`, and returns what the watcher has reported. */
+async function reportsFor(reads: readonly (string | Error)[]): Promise<string[]> {
+  const reports: string[] = [];
+  let current: string | Error = "old";
+  const read = () => current instanceof Error ? Promise.reject(current) : Promise.resolve(current);
+  const watcher = new FileWatcher("old", read, (why) => reports.push(`failed: ${why}`));
+  watcher.onChange(() => reports.push(`loaded: ${watcher.current()}`));
 
-    for (let poll = 0; poll < reads.length; poll++) await watcher.poll();
-    await watcher.stop();
-
-    assertEquals(reports, expected);
-  });
+  for (current of reads) await watcher.poll();
+  await watcher.stop();
+  return reports;
 }
+
+Deno.test("FileWatcher reports nothing for an unchanged file", async () => {
+  assertEquals(await reportsFor(["old", "old", "old"]), []);
+});
+
+Deno.test("FileWatcher reports a lasting change once", async () => {
+  assertEquals(await reportsFor(["new", "new", "new"]), ["loaded: new"]);
+});
+
+Deno.test("FileWatcher skips a half-written file", async () => {
+  assertEquals(await reportsFor(["half", "new", "new"]), ["loaded: new"]);
+});
+
+Deno.test("FileWatcher ignores changes that are reverted at once", async () => {
+  assertEquals(await reportsFor(["new", "old", "new", "old"]), []);
+});
+
+Deno.test("FileWatcher reports each of two lasting changes", async () => {
+  assertEquals(await reportsFor(["a", "a", "b", "b"]), ["loaded: a", "loaded: b"]);
+});
+
+Deno.test("FileWatcher ignores a failure of a single poll", async () => {
+  assertEquals(await reportsFor([MISSING, "old"]), []);
+});
+
+Deno.test("FileWatcher reports a lasting failure once", async () => {
+  assertEquals(await reportsFor([MISSING, MISSING, MISSING]), ["failed: missing"]);
+});
+
+Deno.test("FileWatcher keeps reporting after a failure", async () => {
+  const reports = await reportsFor([INVALID, INVALID, MISSING, MISSING, "new", "new"]);
+
+  assertEquals(reports, ["failed: invalid", "failed: missing", "loaded: new"]);
+});
+
+Deno.test("FileWatcher reports a failure again if it recurs after a successful poll", async () => {
+  const reports = await reportsFor([MISSING, MISSING, "old", MISSING, MISSING]);
+
+  assertEquals(reports, ["failed: missing", "failed: missing"]);
+});
