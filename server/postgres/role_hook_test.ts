@@ -1,10 +1,6 @@
-/**
- * Tests the on_role_change command with real shell scripts. Each script runs in a temporary directory, and appends to
- * the file `out` there.
- *
- * @module
- */
-import { assert, assertEquals } from "@std/assert";
+// Tests the on_role_change command with real shell scripts. The hook observes reports on the local PostgreSQL, and runs
+// the command with the new role as its argument. Each script runs in a temporary directory, and appends to `out` there.
+import { assert, assertEquals, assertGreaterOrEqual } from "@std/assert";
 import { join } from "node:path";
 import { describeLogEvent } from "../../base/mod.ts";
 import type { AgentReport, RoleChange } from "../../pg/policy/mod.ts";
@@ -16,7 +12,7 @@ const assertWording = wordingOf(import.meta.url);
 
 const LIMIT_MS = 10_000;
 
-/** An agent's report. For a primary, `open` says whether it accepts connections. */
+/** A report from timeline 4. A primary is in epoch 3 (its term of office), and `open` if it accepts clients. */
 function report(role: AgentReport["role"], { open }: { open: boolean | null } = { open: null }): AgentReport {
   const primary = open === null ? null : {
     epoch: 3,
@@ -52,161 +48,185 @@ function report(role: AgentReport["role"], { open }: { open: boolean | null } = 
   };
 }
 
-interface Fixture {
+const STANDBY = report("standby");
+const OPEN_PRIMARY = report("primary", { open: true });
+const CLOSED_PRIMARY = report("primary", { open: false });
+const STOPPED = report("none");
+
+interface Fixture extends AsyncDisposable {
+  readonly hook: RoleHook;
   readonly directory: string;
-  readonly log: string[];
-  /** Creates a hook on node 7 that runs this script. */
-  hook(script: string, timeoutMs?: number): Promise<RoleHook>;
-  /** What the script wrote to its file. */
+  /** The hook's log events, as "LEVEL: CODE FIELDS". */
+  readonly log: readonly string[];
+  /** The lines that the script has written to `out`. */
   written(): Promise<string[]>;
 }
 
-async function withScript(run: (fixture: Fixture) => Promise<void>): Promise<void> {
+/** Creates a hook on node 7 that runs this script, which is stored in the file `hook`. */
+async function createHook(script: string, { timeoutMs = LIMIT_MS } = {}): Promise<Fixture> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-hook-" });
+  const command = join(directory, "hook");
+  await Deno.writeTextFile(command, `#!/bin/sh\ncd ${directory}\n${script}\n`, { mode: 0o755 });
+  const { local } = await idleNode(["--node-id=7", "--cluster-members=7@127.0.0.1:7400"]);
+  Object.assign(local.config.postgresql, { onRoleChange: command, onRoleChangeTimeoutMs: timeoutMs });
   const log: string[] = [];
-  try {
-    await run({
-      directory,
-      log,
-      async hook(script, timeoutMs = LIMIT_MS): Promise<RoleHook> {
-        const command = join(directory, "hook");
-        await Deno.writeTextFile(command, `#!/bin/sh\ncd ${directory}\n${script}\n`);
-        await Deno.chmod(command, 0o755);
-        const { local } = await idleNode(["--node-id=7", "--cluster-members=7@127.0.0.1:7400"]);
-        Object.assign(local.config.postgresql, { onRoleChange: command, onRoleChangeTimeoutMs: timeoutMs });
-        return new RoleHook(
-          local,
-          (level, code, _message, fields) => log.push(`${level}: ${describeLogEvent(code, fields)}`),
-        );
-      },
-      written: async () =>
-        (await Deno.readTextFile(join(directory, "out")).catch(() => "")).split("\n").filter((line) => line !== ""),
-    });
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  const hook = new RoleHook(
+    local,
+    (level, code, _text, fields) => log.push(`${level}: ${describeLogEvent(code, fields)}`),
+  );
+  return {
+    hook,
+    directory,
+    log,
+    written: async () => {
+      const text = await Deno.readTextFile(join(directory, "out")).catch(() => "");
+      return text.split("\n").filter((line) => line !== "");
+    },
+    [Symbol.asyncDispose]: async () => {
+      await hook[Symbol.asyncDispose]();
+      await Deno.remove(directory, { recursive: true });
+    },
+  };
 }
 
-/** Polls until the result is not null. */
-async function until<T>(poll: () => Promise<T | null> | T | null): Promise<T> {
+async function until(isMet: () => Promise<boolean> | boolean): Promise<void> {
   const deadlineMs = performance.now() + LIMIT_MS;
-  for (;;) {
-    const current = await poll();
-    if (current !== null) return current;
+  while (!await isMet()) {
     if (performance.now() > deadlineMs) throw new Error("Timed out while polling");
     await new Promise((resolve) => setTimeout(resolve, 10));
   }
 }
 
 /** Waits until the command for `role` has finished, and returns its outcome. */
-function waitForHook(hook: RoleHook, role: string): Promise<RoleChange> {
-  return until(() => {
-    const last = hook.last;
-    return last?.role === role && last.state !== "running" ? last : null;
-  });
+async function waitForCommand(hook: RoleHook, role: string): Promise<RoleChange> {
+  await until(() => hook.last?.role === role && hook.last.state !== "running");
+  assert(hook.last);
+  return hook.last;
 }
 
-Deno.test("the hook runs once for each role change that clients can see", () =>
-  withScript(async (fixture) => {
-    const hook = await fixture.hook(
-      'echo "$1 $PGRAFT_FORMER_ROLE $PGRAFT_NODE_ID $PGRAFT_EPOCH $PGRAFT_TIMELINE" >> out',
-    );
-    const steps: readonly (readonly [AgentReport, string])[] = [
-      [report("standby"), "standby"],
-      [report("standby"), "standby"],
-      // A promoted node counts as a standby until it accepts connections.
-      [report("primary", { open: false }), "standby"],
-      [report("primary", { open: true }), "primary"],
-      [report("primary", { open: false }), "none"],
-      [report("none"), "none"],
-    ];
+/** Whether a process is gone, or a zombie. */
+function hasExited(pid: string | undefined): Promise<boolean> {
+  return Deno.readTextFile(`/proc/${pid}/stat`).then((stat) => stat.includes(" Z "), () => true);
+}
 
-    for (const [current, role] of steps) {
-      hook.observe(current);
-      const { state, exitCode } = await waitForHook(hook, role);
-      assertEquals([state, exitCode], ["done", 0]);
-    }
-    await hook.serverStopped();
+Deno.test("the hook runs once for each role change that clients can see", async () => {
+  await using fixture = await createHook(
+    'echo "$1 from=$PGRAFT_FORMER_ROLE node=$PGRAFT_NODE_ID epoch=$PGRAFT_EPOCH timeline=$PGRAFT_TIMELINE" >> out',
+  );
+  const steps = [
+    { observed: STANDBY, role: "standby" },
+    { observed: STANDBY, role: "standby" },
+    // A promoted node counts as a standby until it accepts connections.
+    { observed: CLOSED_PRIMARY, role: "standby" },
+    { observed: OPEN_PRIMARY, role: "primary" },
+    { observed: CLOSED_PRIMARY, role: "none" },
+    { observed: STOPPED, role: "none" },
+  ];
 
-    // Each line has the new role, the former role, the node ID, the epoch and the timeline.
-    assertEquals(await fixture.written(), ["standby  7 0 4", "primary standby 7 3 4", "none primary 7 3 4"]);
-  }));
+  for (const { observed, role } of steps) {
+    fixture.hook.observe(observed);
+    const { state, exitCode } = await waitForCommand(fixture.hook, role);
+    assertEquals(state, "done");
+    assertEquals(exitCode, 0);
+  }
+  await fixture.hook.serverStopped();
 
-Deno.test("the hook skips to the latest role if the role changes while it runs", () =>
-  withScript(async (fixture) => {
-    // The script blocks until the file `go` exists.
-    const hook = await fixture.hook('echo "$1" >> out; while [ ! -e go ]; do sleep 0.02; done');
-    hook.observe(report("standby"));
-    await until(async () => (await fixture.written()).length || null);
+  assertEquals(await fixture.written(), [
+    "standby from= node=7 epoch=0 timeline=4",
+    "primary from=standby node=7 epoch=3 timeline=4",
+    "none from=primary node=7 epoch=3 timeline=4",
+  ]);
+});
 
-    for (const current of [report("none"), report("primary", { open: true })]) {
-      hook.observe(current);
-    }
-    hook.observe(report("none"));
-    hook.observe(report("primary", { open: true }));
+Deno.test("the hook skips to the latest role if the role changes while it runs", async () => {
+  // The script blocks until the file `go` exists.
+  await using fixture = await createHook('echo "$1" >> out; while [ ! -e go ]; do sleep 0.02; done');
+  const { hook, directory, written } = fixture;
+  hook.observe(STANDBY);
+  await until(async () => (await written()).length > 0);
 
-    await Deno.writeTextFile(join(fixture.directory, "go"), "");
-    await waitForHook(hook, "primary");
-    await hook[Symbol.asyncDispose]();
+  for (const observed of [STOPPED, OPEN_PRIMARY, STOPPED, OPEN_PRIMARY]) hook.observe(observed);
+  await Deno.writeTextFile(join(directory, "go"), "");
+  await waitForCommand(hook, "primary");
 
-    assertEquals(await fixture.written(), ["standby", "primary"]);
-  }));
+  assertEquals(await written(), ["standby", "primary"]);
+});
 
-Deno.test("the hook records an exit code, a timeout and a failure to start", (t) =>
-  withScript(async (fixture) => {
-    // A script that fails.
-    const failing = await fixture.hook("echo no such address >&2; exit 3");
-    const beforeMs = Date.now();
-    failing.observe(report("standby"));
-    const { exitCode, said, atMs, ...rest } = await waitForHook(failing, "standby");
-    assertEquals([exitCode, said], [3, "no such address"]);
-    assert(atMs >= beforeMs);
-    const failure = describeHookFailure({ exitCode, said, atMs, ...rest });
-    await assertWording(t, failure);
-    assert(fixture.log.some((line) => /^warning: role_hook_failed/.test(line) && line.includes(failure)));
-    await failing[Symbol.asyncDispose]();
+Deno.test("the hook records the outcome of a command that fails", async () => {
+  await using fixture = await createHook("echo no such address >&2; exit 3");
+  const beforeMs = Date.now();
 
-    // A script that exceeds its 200 ms is killed, together with its child.
-    const slow = await fixture.hook('sleep 3600 & echo "$!" >> out; wait', 200);
-    slow.observe(report("standby"));
-    const timedOut = await waitForHook(slow, "standby");
-    assertEquals([timedOut.state, timedOut.exitCode], ["timed_out", null]);
-    const [pid] = await fixture.written();
-    await until(() =>
-      Deno.readTextFile(`/proc/${pid}/stat`).then((stat) => / Z /.test(stat) ? "gone" : null, () => "gone")
-    );
-    await slow[Symbol.asyncDispose]();
+  fixture.hook.observe(STANDBY);
+  const outcome = await waitForCommand(fixture.hook, "standby");
 
-    // A script that does not exist.
-    const missing = await fixture.hook("");
-    await Deno.remove(join(fixture.directory, "hook"));
-    missing.observe(report("standby"));
-    const notStarted = await waitForHook(missing, "standby");
-    assertEquals(notStarted.state, "not_started");
-    await assertWording(t, describeHookFailure({ ...notStarted, said: "REASON" }));
-    await missing[Symbol.asyncDispose]();
-  }));
+  assertEquals(outcome.exitCode, 3);
+  assertEquals(outcome.said, "no such address");
+  assertGreaterOrEqual(outcome.atMs, beforeMs);
+});
 
-Deno.test("disposing of the hook kills a running command, and stopping PostgreSQL reports the role none", () =>
-  withScript(async (fixture) => {
-    const hook = await fixture.hook('echo "$1" >> out; [ "$1" = none ] || sleep 3600');
-    hook.observe(report("standby"));
-    await until(async () => (await fixture.written()).length || null);
+Deno.test("the hook logs a warning about a command that fails", async (t) => {
+  await using fixture = await createHook("echo no such address >&2; exit 3");
 
-    await hook[Symbol.asyncDispose]();
-    assertEquals(hook.last?.exitCode, null);
+  fixture.hook.observe(STANDBY);
+  const failure = describeHookFailure(await waitForCommand(fixture.hook, "standby"));
 
-    const other = await fixture.hook('echo "$1" >> out');
-    other.observe(report("primary", { open: true }));
-    await waitForHook(other, "primary");
-    await other.serverStopped();
-    assertEquals((await fixture.written()).slice(-2), ["primary", "none"]);
-    assert(other.last?.state === "done");
-  }));
+  await assertWording(t, failure);
+  assert(fixture.log.some((line) => line.startsWith("warning: role_hook_failed") && line.includes(failure)));
+});
+
+Deno.test("the hook kills a command that times out, including its child", async () => {
+  // The script writes the process ID of a child that hangs, and waits for it.
+  await using fixture = await createHook('sleep 3600 & echo "$!" >> out; wait', { timeoutMs: 200 });
+
+  fixture.hook.observe(STANDBY);
+  const outcome = await waitForCommand(fixture.hook, "standby");
+
+  assertEquals(outcome.state, "timed_out");
+  assertEquals(outcome.exitCode, null);
+  const [childPid] = await fixture.written();
+  await until(() => hasExited(childPid));
+});
+
+Deno.test("the hook records a command that cannot be started", async (t) => {
+  await using fixture = await createHook("");
+  await Deno.remove(join(fixture.directory, "hook"));
+
+  fixture.hook.observe(STANDBY);
+  const outcome = await waitForCommand(fixture.hook, "standby");
+
+  assertEquals(outcome.state, "not_started");
+  // The real reason contains a temporary path.
+  await assertWording(t, describeHookFailure({ ...outcome, said: "REASON" }));
+});
+
+Deno.test("disposing of the hook kills a running command", async () => {
+  // The script hangs for every role except none.
+  await using fixture = await createHook('echo "$1" >> out; [ "$1" = none ] || sleep 3600');
+  fixture.hook.observe(STANDBY);
+  await until(async () => (await fixture.written()).length > 0);
+
+  await fixture.hook[Symbol.asyncDispose]();
+
+  assertEquals(fixture.hook.last?.exitCode, null);
+});
+
+Deno.test("serverStopped() runs the command for the role none", async () => {
+  await using fixture = await createHook('echo "$1" >> out');
+  fixture.hook.observe(OPEN_PRIMARY);
+  await waitForCommand(fixture.hook, "primary");
+
+  await fixture.hook.serverStopped();
+
+  assertEquals(await fixture.written(), ["primary", "none"]);
+  assertEquals(fixture.hook.last?.state, "done");
+});
 
 Deno.test("the hook does nothing if no command is configured", async () => {
-  const hook = new RoleHook((await idleNode()).local, () => {});
-  hook.observe(report("standby"));
+  const { local } = await idleNode();
+  const hook = new RoleHook(local, () => {});
+
+  hook.observe(STANDBY);
+
   assertEquals(hook.last, null);
   await hook.serverStopped();
 });

@@ -1,3 +1,5 @@
+// Tests the derivation of PostgreSQL parameters from a machine's resources. Unless a test says otherwise, the machine
+// has 16 GB of memory, 8 GB of /dev/shm, 8 cores, a 500 GB SSD, and pg_stat_statements (`hasStatements`).
 import { assertEquals } from "@std/assert";
 import {
   findResourceConflict,
@@ -11,7 +13,6 @@ import {
 const MB = 1024 ** 2;
 const GB = 1024 ** 3;
 
-/** A machine with 16 GB of memory, 8 cores and an SSD. `hasStatements` means that pg_stat_statements is installed. */
 function machine(change: Partial<MachineResources> = {}): MachineResources {
   const sizes = { memoryBytes: 16 * GB, diskBytes: 500 * GB, shmBytes: 8 * GB };
   return { ...sizes, cores: 8, isRotating: false, hasStatements: true, ...change };
@@ -24,49 +25,94 @@ function tunedValues(
   return Object.fromEntries(tuneFor(machine(change), configured).map(({ name, value }) => [name, value]));
 }
 
-Deno.test("tuneFor() derives parameters from memory, disk, cores and the configured values", () => {
-  const cases: [
-    machine: Partial<MachineResources>,
-    configured: Record<string, string>,
-    expected: Record<string, string>,
-  ][] = [
-    [{}, {}, { shared_buffers: "4GB", work_mem: "20MB", maintenance_work_mem: "1GB", max_wal_size: "8GB" }],
-    [{ memoryBytes: 15.6 * GB }, {}, { shared_buffers: "3968MB", effective_cache_size: "11776MB" }],
-    [{ memoryBytes: 256 * MB }, {}, { shared_buffers: "64MB", work_mem: "4MB", max_wal_size: "512MB" }],
-    [{ shmBytes: 64 * MB }, {}, { work_mem: "4MB", maintenance_work_mem: "32MB" }],
-    [{ diskBytes: GB }, {}, { max_wal_size: "256MB" }],
-    [{ cores: 1 }, {}, { max_parallel_workers_per_gather: "0", max_worker_processes: "8" }],
-    [{ cores: 64 }, {}, { max_parallel_workers_per_gather: "4", autovacuum_max_workers: "6" }],
-    [{ isRotating: true }, {}, { random_page_cost: "4" }],
-    [{}, { max_connections: "400" }, { work_mem: "5MB" }],
-    [{}, { shared_preload_libraries: "a, b" }, { shared_preload_libraries: "a,b,pg_stat_statements" }],
-    [{}, { shared_preload_libraries: "pg_stat_statements, b" }, { shared_preload_libraries: "pg_stat_statements, b" }],
-  ];
+Deno.test("tuneFor() sizes the parameters of a typical machine", () => {
+  const values = tunedValues({});
 
-  for (const [change, configured, expected] of cases) {
-    const values = tunedValues(change, configured);
-    // Only the expected parameters are compared.
-    assertEquals(values, { ...values, ...expected });
-  }
+  assertEquals(values["shared_buffers"], "4GB"); // A quarter of the memory.
+  assertEquals(values["work_mem"], "20MB"); // An eighth, shared by 100 connections.
+  assertEquals(values["maintenance_work_mem"], "1GB"); // A sixteenth.
+  assertEquals(values["max_wal_size"], "8GB"); // The maximum.
+});
+
+Deno.test("tuneFor() rounds sizes down, so that similar machines get equal values", () => {
+  const values = tunedValues({ memoryBytes: 15.6 * GB });
+
+  assertEquals(values["shared_buffers"], "3968MB");
+  assertEquals(values["effective_cache_size"], "11776MB");
+});
+
+Deno.test("tuneFor() scales down for a machine with little memory", () => {
+  const values = tunedValues({ memoryBytes: 256 * MB });
+
+  assertEquals(values["shared_buffers"], "64MB");
+  assertEquals(values["work_mem"], "4MB"); // The minimum.
+  assertEquals(values["max_wal_size"], "512MB"); // Twice the memory.
+});
+
+Deno.test("tuneFor() keeps the working memory within a small /dev/shm", () => {
+  const values = tunedValues({ shmBytes: 64 * MB });
+
+  assertEquals(values["work_mem"], "4MB");
+  assertEquals(values["maintenance_work_mem"], "32MB");
+});
+
+Deno.test("tuneFor() proposes the minimum max_wal_size for a small disk", () => {
+  assertEquals(tunedValues({ diskBytes: GB })["max_wal_size"], "256MB");
+});
+
+Deno.test("tuneFor() disables parallel queries on a single core", () => {
+  assertEquals(tunedValues({ cores: 1 })["max_parallel_workers_per_gather"], "0");
+});
+
+Deno.test("tuneFor() allows at least 8 worker processes", () => {
+  assertEquals(tunedValues({ cores: 1 })["max_worker_processes"], "8");
+});
+
+Deno.test("tuneFor() caps the workers on many cores", () => {
+  const values = tunedValues({ cores: 64 });
+
+  assertEquals(values["max_parallel_workers_per_gather"], "4");
+  assertEquals(values["autovacuum_max_workers"], "6");
+});
+
+Deno.test("tuneFor() makes random reads expensive on a rotating disk", () => {
+  assertEquals(tunedValues({ isRotating: true })["random_page_cost"], "4");
+});
+
+Deno.test("tuneFor() divides work_mem among the configured max_connections", () => {
+  assertEquals(tunedValues({}, { max_connections: "400" })["work_mem"], "5MB");
+});
+
+Deno.test("tuneFor() appends pg_stat_statements to the preloaded libraries", () => {
+  const values = tunedValues({}, { shared_preload_libraries: "a, b" });
+
+  assertEquals(values["shared_preload_libraries"], "a,b,pg_stat_statements");
+});
+
+Deno.test("tuneFor() keeps preloaded libraries that include pg_stat_statements", () => {
+  const values = tunedValues({}, { shared_preload_libraries: "pg_stat_statements, b" });
+
+  assertEquals(values["shared_preload_libraries"], "pg_stat_statements, b");
 });
 
 Deno.test("tuneFor() preloads pg_stat_statements only if it is known to be installed", () => {
-  for (const hasStatements of [false, null]) {
-    assertEquals("shared_preload_libraries" in tunedValues({ hasStatements }), false);
-  }
+  assertEquals(tunedValues({ hasStatements: false })["shared_preload_libraries"], undefined);
+  assertEquals(tunedValues({ hasStatements: null })["shared_preload_libraries"], undefined);
 });
 
 Deno.test("tuneUnsetParameters() skips a configured parameter in any letter case", () => {
   const names = tuneUnsetParameters(machine(), new Map([["Work_Mem", "1MB"]])).map(({ name }) => name);
-  assertEquals([names.includes("work_mem"), names.includes("shared_buffers")], [false, true]);
+
+  assertEquals(names.includes("work_mem"), false);
+  assertEquals(names.includes("shared_buffers"), true);
 });
 
 Deno.test("smallestOf() takes the minimum of each resource", () => {
-  const least = { memoryBytes: GB, cores: 2, isRotating: true, hasStatements: false };
-  assertEquals(
-    smallestOf([machine({ memoryBytes: GB, isRotating: true }), machine({ cores: 2, hasStatements: false })]),
-    machine(least),
-  );
+  const machines = [machine({ memoryBytes: GB, isRotating: true }), machine({ cores: 2, hasStatements: false })];
+
+  const smallest = smallestOf(machines);
+
+  assertEquals(smallest, machine({ memoryBytes: GB, cores: 2, isRotating: true, hasStatements: false }));
 });
 
 Deno.test("findResourceConflict() accepts the parameters that were tuned for the same machine", () => {
@@ -75,39 +121,65 @@ Deno.test("findResourceConflict() accepts the parameters that were tuned for the
   }
 });
 
-Deno.test("findResourceConflict() suggests a setting for parameters that exceed the machine", () => {
-  const cases: [
-    machine: Partial<MachineResources>,
-    parameters: Record<string, string>,
-    conflict: [isFatal: boolean, suggestion: string] | null,
-  ][] = [
-    [{ memoryBytes: 15 * GB }, tunedValues({}), null],
-    [{ memoryBytes: 8 * GB }, tunedValues({}), [false, "shared_buffers=2GB"]],
-    [{ memoryBytes: 4 * GB }, tunedValues({}), [true, "shared_buffers=1GB"]],
-    [{ memoryBytes: GB }, { shared_buffers: "131072" }, [true, "shared_buffers=256MB"]],
-    [{ memoryBytes: 400 * MB }, {}, null],
-    [{ hasStatements: null }, tunedValues({}), null],
-    [{ hasStatements: false }, { shared_preload_libraries: "a,pg_stat_statements" }, [
-      true,
-      "shared_preload_libraries=a",
-    ]],
-  ];
+const TUNED_FOR_16_GB = tunedValues({});
 
-  for (const [change, parameters, expected] of cases) {
-    const conflict = findResourceConflict(machine(change), parameters);
-    assertEquals(conflict && [conflict.isFatal, conflict.setting], expected);
-  }
+Deno.test("findResourceConflict() accepts a slightly smaller machine", () => {
+  assertEquals(findResourceConflict(machine({ memoryBytes: 15 * GB }), TUNED_FOR_16_GB), null);
 });
 
-Deno.test("wasTuned() is true only if tuning made the last change to a parameter", () => {
-  // Oldest first. The operator set c and later changed b.
-  const versions = [
-    { parameters: { a: "1", b: "1", c: "1", d: "1" }, tuned: ["a", "b"] },
-    { parameters: { a: "1", b: "2", c: "1", d: "1" }, tuned: [] },
-    { parameters: { a: "1", b: "2", c: "1", d: "2" }, tuned: ["d"] },
-  ];
+Deno.test("findResourceConflict() warns if shared_buffers takes half of the memory", () => {
+  const conflict = findResourceConflict(machine({ memoryBytes: 8 * GB }), TUNED_FOR_16_GB);
 
-  assertEquals(["a", "b", "c", "d"].filter((name) => wasTuned(name, versions)), ["a", "d"]);
-  // Without the first version, nothing shows that a was tuned.
-  assertEquals(wasTuned("a", versions.slice(1)), false);
+  assertEquals(conflict?.isFatal, false);
+  assertEquals(conflict?.setting, "shared_buffers=2GB");
+});
+
+Deno.test("findResourceConflict() is fatal if shared_buffers takes all of the memory", () => {
+  const conflict = findResourceConflict(machine({ memoryBytes: 4 * GB }), TUNED_FOR_16_GB);
+
+  assertEquals(conflict?.isFatal, true);
+  assertEquals(conflict?.setting, "shared_buffers=1GB");
+});
+
+Deno.test("findResourceConflict() reads shared_buffers without a unit as blocks of 8 kB", () => {
+  const conflict = findResourceConflict(machine({ memoryBytes: GB }), { shared_buffers: String(GB / 8192) });
+
+  assertEquals(conflict?.isFatal, true);
+  assertEquals(conflict?.setting, "shared_buffers=256MB");
+});
+
+Deno.test("findResourceConflict() accepts PostgreSQL's default shared_buffers on a small machine", () => {
+  assertEquals(findResourceConflict(machine({ memoryBytes: 400 * MB }), {}), null);
+});
+
+Deno.test("findResourceConflict() accepts pg_stat_statements while it is unknown whether it is installed", () => {
+  assertEquals(findResourceConflict(machine({ hasStatements: null }), TUNED_FOR_16_GB), null);
+});
+
+Deno.test("findResourceConflict() is fatal if pg_stat_statements is preloaded but not installed", () => {
+  const parameters = { shared_preload_libraries: "a,pg_stat_statements" };
+
+  const conflict = findResourceConflict(machine({ hasStatements: false }), parameters);
+
+  assertEquals(conflict?.isFatal, true);
+  assertEquals(conflict?.setting, "shared_preload_libraries=a");
+});
+
+// Three successive versions of a configuration. `tuned` lists the changes that tuning made, and not an operator.
+const FIRST = { parameters: { a: "1", b: "1", c: "1", d: "1" }, tuned: ["a", "b"] };
+const B_CHANGED = { parameters: { a: "1", b: "2", c: "1", d: "1" }, tuned: [] };
+const D_TUNED = { parameters: { a: "1", b: "2", c: "1", d: "2" }, tuned: ["d"] };
+
+Deno.test("wasTuned() is true if tuning made the last change to a parameter", () => {
+  assertEquals(wasTuned("a", [FIRST, B_CHANGED, D_TUNED]), true);
+  assertEquals(wasTuned("d", [FIRST, B_CHANGED, D_TUNED]), true);
+});
+
+Deno.test("wasTuned() is false if an operator made the last change to a parameter", () => {
+  assertEquals(wasTuned("b", [FIRST, B_CHANGED, D_TUNED]), false);
+  assertEquals(wasTuned("c", [FIRST, B_CHANGED, D_TUNED]), false);
+});
+
+Deno.test("wasTuned() is false if the history no longer has the change", () => {
+  assertEquals(wasTuned("a", [B_CHANGED, D_TUNED]), false);
 });
