@@ -1,11 +1,19 @@
+// After a connection to a standby has failed, a router avoids it: it sends no readers there, and checks it in the
+// background until it responds. A standby whose checks keep failing is reported as unreachable. Servers are identified
+// by their node IDs.
 import { assertEquals } from "@std/assert";
-import { present, Scope } from "../../base/mod.ts";
+import { Scope } from "../../base/mod.ts";
 import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { AvoidedStandbys } from "./avoided_standbys.ts";
 import type { ConnectFailure } from "./data_path/connect_failure.ts";
 import { EMPTY_ROUTING_TABLE, type RoutingTable, type RoutingTarget } from "./data_path/route_table.ts";
 
-const STEP_MS = 250;
+/** The pause before the first check. It doubles with each failure, up to the maximum. */
+const FIRST_PAUSE_MS = 250;
+const MAX_PAUSE_MS = 2000;
+/** Well above the 5 seconds for which checks must fail before a standby is reported. */
+const LONG_FAILURE_MS = 10_000;
+const MINUTE_MS = 60_000;
 
 function serverOf(member: number, host = `10.0.0.${member}`): RoutingTarget {
   return { member, epoch: 0, host, name: host, port: 5432 };
@@ -23,8 +31,9 @@ class FakeRouter implements AsyncDisposable {
   readonly clock = manualClock();
   /** The result of the next connection check; null means success. */
   failure: ConnectFailure | null = "timeout";
-  checks = 0;
-  reports = 0;
+  checkCount = 0;
+  /** How often the list of unreachable standbys has changed. */
+  reportCount = 0;
   /** The standbys that get readers. */
   standbys: number[] = [];
   #offered = EMPTY_ROUTING_TABLE;
@@ -34,17 +43,18 @@ class FakeRouter implements AsyncDisposable {
     clock: this.clock,
     scope: this.#scope,
     check: () => {
-      this.checks += 1;
+      this.checkCount += 1;
       return Promise.resolve({ failure: this.failure });
     },
     onRoutesChange: () => this.offer(this.#offered, this.#resolved),
-    onReportChange: () => this.reports += 1,
+    onReportChange: () => this.reportCount += 1,
   });
 
   constructor(table: RoutingTable) {
     this.offer(table);
   }
 
+  /** Installs a routing table. `resolved` is the same table, with only the servers whose host names resolve. */
   offer(offered: RoutingTable, resolved = offered): void {
     this.#offered = offered;
     this.#resolved = resolved;
@@ -56,8 +66,8 @@ class FakeRouter implements AsyncDisposable {
   }
 
   async pass(durationMs: number): Promise<void> {
-    for (let leftMs = durationMs; leftMs > 0; leftMs -= STEP_MS) {
-      this.clock.pass(STEP_MS);
+    for (let leftMs = durationMs; leftMs > 0; leftMs -= FIRST_PAUSE_MS) {
+      this.clock.pass(FIRST_PAUSE_MS);
       await new Promise((resolve) => setImmediate(resolve));
     }
   }
@@ -67,19 +77,37 @@ class FakeRouter implements AsyncDisposable {
   }
 }
 
-Deno.test("a failed standby is avoided and reported until a check succeeds, which stops the checks", async () => {
+Deno.test("a standby is avoided at once after a failure, but not yet reported", async () => {
   await using router = new FakeRouter(tableWith([2, 3]));
 
   router.failToConnect(2);
-  assertEquals([router.standbys, router.avoided.unreachable], [[3], []]);
 
-  await router.pass(10_000);
-  assertEquals([router.standbys, router.avoided.unreachable], [[3], [{ member: 2, failure: "timeout" }]]);
+  assertEquals(router.standbys, [3]);
+  assertEquals(router.avoided.unreachable, []);
+});
+
+Deno.test("an avoided standby is reported if its checks keep failing", async () => {
+  await using router = new FakeRouter(tableWith([2, 3]));
+  router.failToConnect(2);
+
+  await router.pass(LONG_FAILURE_MS);
+
+  assertEquals(router.standbys, [3]);
+  assertEquals(router.avoided.unreachable, [{ member: 2, failure: "timeout" }]);
+});
+
+Deno.test("a reported standby is back to normal after a successful check", async () => {
+  await using router = new FakeRouter(tableWith([2, 3]));
+  router.failToConnect(2);
+  await router.pass(LONG_FAILURE_MS);
 
   router.failure = null;
-  await router.pass(2000);
-  assertEquals([router.standbys, router.avoided.unreachable], [[2, 3], []]);
-  assertEquals([router.reports, router.clock.timers()], [2, 0]);
+  await router.pass(MAX_PAUSE_MS);
+
+  assertEquals(router.standbys, [2, 3]);
+  assertEquals(router.avoided.unreachable, []);
+  assertEquals(router.reportCount, 2, "one report for the failure, and one for the recovery");
+  assertEquals(router.clock.timers(), 0, "no further check is scheduled");
 });
 
 Deno.test("readers go to the nearest standbys that are not avoided", async () => {
@@ -99,40 +127,53 @@ Deno.test("readers go to the nearest standbys that are not avoided", async () =>
   }
 });
 
-Deno.test("a standby that restarts is neither checked nor reported, and gets readers soon afterwards", async () => {
+Deno.test("an avoided standby is left alone while it is not eligible, as during a restart", async () => {
   await using router = new FakeRouter(tableWith([2, 3]));
+  router.failToConnect(2);
 
+  router.offer(tableWith([3]));
+  await router.pass(MINUTE_MS);
+
+  assertEquals(router.checkCount, 0);
+  assertEquals(router.reportCount, 0);
+});
+
+Deno.test("an avoided standby gets readers soon after it is eligible again", async () => {
+  await using router = new FakeRouter(tableWith([2, 3]));
   router.failToConnect(2);
   router.offer(tableWith([3]));
-  await router.pass(60_000);
-  assertEquals([router.checks, router.reports], [0, 0]);
+  await router.pass(MINUTE_MS);
 
   router.failure = null;
   router.offer(tableWith([2, 3]));
-  await router.pass(STEP_MS);
-  assertEquals([router.standbys, router.reports], [[2, 3], 0]);
+  await router.pass(FIRST_PAUSE_MS);
+
+  assertEquals(router.standbys, [2, 3]);
+  assertEquals(router.reportCount, 0);
 });
 
-Deno.test("a blocked standby stays avoided across a switchover", async () => {
+Deno.test("a standby stays avoided across a switchover", async () => {
   await using router = new FakeRouter(tableWith([2, 3]));
   router.failToConnect(2);
 
+  // No standby is eligible while node 3 takes over from node 1.
   router.offer(tableWith([]));
   router.offer(tableWith([1, 2]));
 
   assertEquals(router.standbys, [1]);
 });
 
-Deno.test("a failed TLS handshake, which PostgreSQL logs, is repeated twice a minute", async () => {
+Deno.test("a failed TLS handshake, which PostgreSQL logs, is repeated only twice a minute", async () => {
   await using router = new FakeRouter(tableWith([2]));
   router.failure = "tls";
   router.failToConnect(2);
-  await router.pass(60_000);
+  // The pause grows to its maximum.
+  await router.pass(MINUTE_MS);
 
-  router.checks = 0;
-  await router.pass(60_000);
+  router.checkCount = 0;
+  await router.pass(MINUTE_MS);
 
-  assertEquals(router.checks, 2);
+  assertEquals(router.checkCount, 2);
 });
 
 Deno.test("a standby with a new address is used at once, even if a connect to the old one fails later", async () => {
@@ -146,14 +187,15 @@ Deno.test("a standby with a new address is used at once, even if a connect to th
 });
 
 Deno.test("a standby whose host name does not resolve is reported until it does", async () => {
-  const offered = tableWith([2, 3]);
-  await using router = new FakeRouter(offered);
+  const table = tableWith([2, 3]);
+  await using router = new FakeRouter(table);
   router.failure = "unresolved";
 
-  router.offer(offered, { ...offered, servers: [present(offered.servers[2], "node 3")] });
-  await router.pass(10_000);
+  router.offer(table, { ...table, servers: [serverOf(3)] });
+  await router.pass(LONG_FAILURE_MS);
   assertEquals(router.avoided.unreachable, [{ member: 2, failure: "unresolved" }]);
 
-  router.offer(offered);
-  assertEquals([router.standbys, router.avoided.unreachable], [[2, 3], []]);
+  router.offer(table);
+  assertEquals(router.standbys, [2, 3]);
+  assertEquals(router.avoided.unreachable, []);
 });

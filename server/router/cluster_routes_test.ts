@@ -1,49 +1,87 @@
+// To log a client in, a router needs the role's SCRAM verifier (its stored password). ClusterRoutes fetches that from
+// the database node and caches it, but returns it only for a proof that was made with the right password.
 import { assertEquals } from "@std/assert";
 import { createHmac, pbkdf2Sync } from "node:crypto";
 import { systemClock } from "../../base/mod.ts";
+import { EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import { clientFinalOf, createScramVerifier, scramProofOf } from "../../pg/protocol/mod.ts";
-import { type AgentQueries, ClusterRoutes, type ClusterRoutesOptions } from "./cluster_routes.ts";
-import type { LoopQuestion } from "./data_path/questions.ts";
+import { NEVER_MS, TEST_ROUTER_SETTINGS } from "../../tests/kits/server/router/router_kit.ts";
+import { ClusterRoutes } from "./cluster_routes.ts";
+import { type LoopQuestion, PROOF_REJECTED } from "./data_path/questions.ts";
 
 const SALT = new Uint8Array(16);
+const ITERATIONS = 4096;
+const KEY_BYTES = 32;
 const HOUR_MS = 3_600_000;
+const FIRST_VERIFIER = createScramVerifier("first", SALT);
+const SECOND_VERIFIER = createScramVerifier("second", SALT);
 
-/** The router's request for the SCRAM verifier of `app`, with the proof of a client that used `password`. */
+/** The router's request for a verifier, with the proof of a client that used `password`. See RFC 5802. */
 function loginWith(password: string): LoopQuestion {
-  const key = createHmac("sha256", pbkdf2Sync(password, SALT, 4096, 32, "sha256")).update("Client Key").digest();
-  const proof = scramProofOf("n=,r=a", "r=ab", clientFinalOf("n=,r=a", "r=ab", "n,,", key));
-  return { kind: "verifier", member: 2, user: "app", proof };
+  const saltedPassword = pbkdf2Sync(password, SALT, ITERATIONS, KEY_BYTES, "sha256");
+  const clientKey = createHmac("sha256", saltedPassword).update("Client Key").digest();
+  const clientFirst = "n=,r=a";
+  const serverFirst = "r=ab";
+  const noChannelBinding = "n,,";
+  const clientFinal = clientFinalOf(clientFirst, serverFirst, noChannelBinding, clientKey);
+  return { kind: "verifier", member: 2, user: "app", proof: scramProofOf(clientFirst, serverFirst, clientFinal) };
 }
 
-/** Routes whose agents have `stored` for every role, and do not answer while it is null. */
-function routesOf(agentState: { stored: string | null; skippedMs: number }): ClusterRoutes {
-  const clock = systemClock();
-  const verifier: AgentQueries["verifier"] = () =>
-    agentState.stored === null ? Promise.reject(new Error("No answer")) : Promise.resolve(agentState.stored);
+/** Creates routes that fetch verifiers with `fetchVerifier`. The other options do not matter here. */
+function createRoutes(fetchVerifier: () => Promise<string>, clock = systemClock()): ClusterRoutes {
   return new ClusterRoutes({
+    agents: { verifier: () => fetchVerifier(), answer: () => Promise.reject(new Error("Unexpected question")) },
+    clock,
     id: 1,
-    clock: { ...clock, nowMs: () => clock.nowMs() + agentState.skippedMs },
     signal: new AbortController().signal,
-    agents: { verifier },
-  } as unknown as ClusterRoutesOptions);
+    settings: () => TEST_ROUTER_SETTINGS,
+    electionTimeoutMs: () => NEVER_MS,
+    state: () => EMPTY_STATE,
+    observations: () => null,
+    hasLeader: () => true,
+    confirm: () => Promise.resolve(),
+  });
 }
 
-Deno.test("a cached SCRAM verifier is returned an hour later, even if no agent responds", async () => {
-  const stored = createScramVerifier("first", SALT);
-  const agentState: Parameters<typeof routesOf>[0] = { stored, skippedMs: 0 };
-  const routes = routesOf(agentState);
-  assertEquals(await routes.answer(loginWith("first")), stored);
+/** Creates routes that have cached the password "first", which has since been changed to "second". */
+async function createRoutesWithStaleCache(): Promise<ClusterRoutes> {
+  let stored = FIRST_VERIFIER;
+  const routes = createRoutes(() => Promise.resolve(stored));
+  assertEquals(await routes.answer(loginWith("first")), FIRST_VERIFIER);
+  stored = SECOND_VERIFIER;
+  return routes;
+}
 
-  Object.assign(agentState, { stored: null, skippedMs: HOUR_MS });
-  assertEquals(await routes.answer(loginWith("first")), stored);
+Deno.test("a cached verifier is returned an hour later, even if the node is down", async () => {
+  let isDown = false;
+  let skippedMs = 0;
+  const clock = systemClock();
+  const routes = createRoutes(
+    () => isDown ? Promise.reject(new Error("No answer")) : Promise.resolve(FIRST_VERIFIER),
+    { ...clock, nowMs: () => clock.nowMs() + skippedMs },
+  );
+  assertEquals(await routes.answer(loginWith("first")), FIRST_VERIFIER);
+
+  isDown = true;
+  skippedMs = HOUR_MS;
+  const answer = await routes.answer(loginWith("first"));
+
+  assertEquals(answer, FIRST_VERIFIER);
 });
 
-Deno.test("a changed password replaces the cached verifier, and the old password gets none", async () => {
-  const agentState = { stored: createScramVerifier("first", SALT), skippedMs: 0 };
-  const routes = routesOf(agentState);
-  assertEquals(await routes.answer(loginWith("first")), agentState.stored);
+Deno.test("a login with a changed password gets the new verifier", async () => {
+  const routes = await createRoutesWithStaleCache();
 
-  agentState.stored = createScramVerifier("second", SALT);
-  assertEquals(await routes.answer(loginWith("second")), agentState.stored);
-  assertEquals(await routes.answer(loginWith("first")), "");
+  const answer = await routes.answer(loginWith("second"));
+
+  assertEquals(answer, SECOND_VERIFIER);
+});
+
+Deno.test("the old password is rejected once the new one has been used", async () => {
+  const routes = await createRoutesWithStaleCache();
+  await routes.answer(loginWith("second"));
+
+  const answer = await routes.answer(loginWith("first"));
+
+  assertEquals(answer, PROOF_REJECTED);
 });

@@ -1,69 +1,104 @@
-// Tests how the router applies pg_hba.conf. In a connection, `client` is the client's address, and `seen` is the
-// router's address as the server sees it.
+// PostgreSQL sees only the router's address, so the router itself checks each client's address against pg_hba.conf. In
+// a connection, `seen` is the router's address as the server sees it, and `hbaVersions` selects the rules: 0 stands for
+// the node's own file, and higher numbers for the cluster's versions.
 import { assertEquals } from "@std/assert";
 import { AUTHENTICATION_CODE } from "../../pg/protocol/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
 import { routerAccessOf } from "../postgres/options.ts";
-import { HbaCheck } from "./data_path/hba_check.ts";
+import { HbaCheck, type RelayedConnection } from "./data_path/hba_check.ts";
 
-Deno.test("behind NAT, pgraft's own rules admit no client to any database", async () => {
-  const hba = "host all all 192.0.2.66/32 reject\nhost all all 192.0.2.9/32 scram-sha-256";
+const NOW_MS = 0;
+const LOCAL = "127.0.0.1";
+const REMOTE = "192.0.2.9";
+const LOGIN = { user: "app", database: "shop", isPhysical: false };
+const CONNECTION: RelayedConnection = {
+  client: REMOTE,
+  seen: "192.0.2.1",
+  server: "192.0.2.2",
+  hbaVersions: [0],
+  encryption: "tls",
+  login: LOGIN,
+};
+const PASSWORD_RULE = "host all all all scram-sha-256";
+
+Deno.test("the rules that pgraft adds for its own nodes admit no client that the operator's rules refuse", async () => {
+  const rejected = "192.0.2.66";
+  const unlisted = "192.0.2.67";
+  const hba = `host all all ${rejected}/32 reject\nhost all all ${REMOTE}/32 scram-sha-256`;
   const check = new HbaCheck({ ...routerAccessOf(await configFrom({ args: MINIMAL_ARGS })), hba });
+  const logins = [LOGIN, { ...LOGIN, database: "postgres" }, { ...LOGIN, database: "", isPhysical: true }];
 
-  for (const client of ["192.0.2.66", "192.0.2.67"]) {
-    for (const [database, isPhysical] of [["shop", false], ["postgres", false], ["", true]] as const) {
-      const login = { user: "app", database, isPhysical };
-      const connection = { client, seen: "192.0.2.1", server: "192.0.2.2", hbaVersions: [0] };
-      assertEquals(
-        check.judge({ ...connection, encryption: "none", login }, 0).kind,
-        "refused",
-        `${client} ${database}`,
-      );
+  for (const client of [rejected, unlisted]) {
+    for (const login of logins) {
+      const verdict = check.judge({ ...CONNECTION, client, login, encryption: "none" }, NOW_MS);
+
+      assertEquals(verdict.kind, "refused", `${client} ${login.database}`);
     }
-  }
-});
-
-Deno.test("ident never authenticates a routed client", () => {
-  const [local, remote] = ["127.0.0.1", "192.0.2.9"];
-  const password = "host all all all scram-sha-256";
-  const cases = [
-    // The rules, the client, and the results for a readable login and for passthrough.
-    ["host all all samehost ident", local, "refused", "refused"],
-    [`host all all samehost "ident" map=staff\n${password}`, local, "refused", "refused"],
-    [`host all +staff localhost ident\n${password}`, local, "refused", "refused"],
-    [`host all all ${remote}/32 trust\nhost all all all ident`, remote, "refused", "refused"],
-    [`host all other all ident\n${password}`, local, "password", "refused"],
-    // Behind NAT, the server may see the router at this address.
-    [`host all all 198.51.100.1/32 ident\n${password}`, local, "password", "refused"],
-    [`host all all 198.51.100.1/32 ident\n${password}`, remote, "password", "refused"],
-    [`host all all ::1/128 ident\n${password}`, remote, "password", "admitted"],
-    ["local all all ident\nhost all all all trust", local, "admitted", "admitted"],
-  ] as const;
-
-  for (const [hba, client, ...expected] of cases) {
-    const check = new HbaCheck({ hba, guarded: [] });
-    const results = [{ user: "app", database: "shop", isPhysical: false }, null].map((login) => {
-      const verdict = check.judge({
-        client,
-        seen: local,
-        server: "127.0.0.2",
-        hbaVersions: [0],
-        encryption: "tls",
-        login,
-      }, 0);
-      return verdict.kind === "admitted" && !verdict.allowsMethod(AUTHENTICATION_CODE.ok) ? "password" : verdict.kind;
-    });
-    assertEquals(results, expected, `${client}: ${hba}`);
   }
 });
 
 Deno.test("new rules apply even if they have the version of the previous ones, as after a restore", () => {
   const check = new HbaCheck({ hba: "", guarded: [] });
-  const login = { user: "app", database: "shop", isPhysical: false };
-  const connection = { client: "192.0.2.9", seen: "192.0.2.1", server: "192.0.2.2", hbaVersions: [3], login };
-  check.setRules(new Map([[3, "host all all all scram-sha-256"]]));
+  const version = 3;
+  check.setRules(new Map([[version, PASSWORD_RULE]]));
 
-  check.setRules(new Map([[3, "host all all 192.0.2.1/32 scram-sha-256"]]));
+  check.setRules(new Map([[version, `host all all ${CONNECTION.seen}/32 scram-sha-256`]]));
 
-  assertEquals(check.judge({ ...connection, encryption: "tls" }, 0).kind, "refused");
+  assertEquals(check.judge({ ...CONNECTION, hbaVersions: [version] }, NOW_MS).kind, "refused");
+});
+
+// The ident method would authenticate the router's process instead of the client, so it must never apply.
+
+type Outcome = "refused" | "needs password" | "admitted";
+
+/**
+ * Judges a client of a router on the server's machine twice: with a login that the router can read, and with TLS
+ * passthrough, where it sees neither the login nor the server's authentication request.
+ */
+function outcomesFor(client: string, ...rules: string[]): { readable: Outcome; passthrough: Outcome } {
+  const check = new HbaCheck({ hba: rules.join("\n"), guarded: [] });
+  const judge = (login: RelayedConnection["login"]): Outcome => {
+    const verdict = check.judge({ ...CONNECTION, client, seen: LOCAL, server: "127.0.0.2", login }, NOW_MS);
+    if (verdict.kind === "refused") return "refused";
+    return verdict.allowsMethod(AUTHENTICATION_CODE.ok) ? "admitted" : "needs password";
+  };
+  return { readable: judge(LOGIN), passthrough: judge(null) };
+}
+
+const ALWAYS_REFUSED = { readable: "refused", passthrough: "refused" } as const;
+
+Deno.test("a client is refused if an ident rule may match it", () => {
+  assertEquals(outcomesFor(LOCAL, "host all all samehost ident"), ALWAYS_REFUSED);
+  assertEquals(outcomesFor(LOCAL, 'host all all samehost "ident" map=staff', PASSWORD_RULE), ALWAYS_REFUSED);
+  assertEquals(outcomesFor(LOCAL, "host all +staff localhost ident", PASSWORD_RULE), ALWAYS_REFUSED);
+});
+
+Deno.test("a trusted client is refused if an ident rule matches the router", () => {
+  assertEquals(outcomesFor(REMOTE, `host all all ${REMOTE}/32 trust`, "host all all all ident"), ALWAYS_REFUSED);
+});
+
+Deno.test("an ident rule for another user refuses only passthrough, which hides the user", () => {
+  const outcomes = outcomesFor(LOCAL, "host all other all ident", PASSWORD_RULE);
+
+  assertEquals(outcomes, { readable: "needs password", passthrough: "refused" });
+});
+
+Deno.test("an ident rule for another machine refuses only passthrough, where NAT could make it apply", () => {
+  for (const client of [LOCAL, REMOTE]) {
+    const outcomes = outcomesFor(client, "host all all 198.51.100.1/32 ident", PASSWORD_RULE);
+
+    assertEquals(outcomes, { readable: "needs password", passthrough: "refused" }, client);
+  }
+});
+
+Deno.test("an ident rule for a loopback address that the router does not use refuses nobody", () => {
+  const outcomes = outcomesFor(REMOTE, "host all all ::1/128 ident", PASSWORD_RULE);
+
+  assertEquals(outcomes, { readable: "needs password", passthrough: "admitted" });
+});
+
+Deno.test("an ident rule for Unix sockets refuses nobody", () => {
+  const outcomes = outcomesFor(LOCAL, "local all all ident", "host all all all trust");
+
+  assertEquals(outcomes, { readable: "admitted", passthrough: "admitted" });
 });

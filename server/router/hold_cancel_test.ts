@@ -1,26 +1,37 @@
+// Cancelling a backend that waits for synchronous standbys would report an unreplicated commit as successful. So
+// holdCancel() polls the primary for such backends, and returns when to forward a cancel request: "at_once",
+// "after_wait", or never, because the primary's reign (its epoch) is "over".
 import { assertEquals } from "@std/assert";
 import { holdCancel } from "./hold_cancel.ts";
 
-/**
- * Each answer lists the PIDs that wait for synchronous standbys; null is no response. The epoch ends after the last
- * answer.
- */
-const CASES = [
-  ["is forwarded at once if its backend is not waiting", ["55,6"], "at_once"],
-  ["is held until the wait is over", ["5", "4,5", ""], "after_wait"],
-  ["is held while the primary does not answer", [null, null, ""], "after_wait"],
-  ["is dropped when the epoch is over", ["5", "5"], "over"],
-] as const;
-
 const BACKEND_PID = 5;
+const NO_RESPONSE = null;
 
-for (const [behavior, answers, verdict] of CASES) {
-  Deno.test(`a cancel request ${behavior}`, async () => {
-    const remaining = [...answers];
-    const isEpochOpen = () => remaining.length > 0;
-    const listWaiters = () => Promise.resolve(remaining.shift() ?? null);
-
-    assertEquals(await holdCancel(BACKEND_PID, isEpochOpen, listWaiters), verdict);
-    assertEquals(remaining, []);
-  });
+/**
+ * Holds a request while the polls return these lists of waiting process IDs, and asserts that all were needed. The
+ * epoch ends after the last one.
+ */
+async function verdictAfter(...polls: (number[] | typeof NO_RESPONSE)[]): Promise<string> {
+  const isEpochOpen = () => polls.length > 0;
+  const findWaiters = () => Promise.resolve(polls.shift()?.join(",") ?? null);
+  const verdict = await holdCancel(BACKEND_PID, isEpochOpen, findWaiters);
+  assertEquals(polls, []);
+  return verdict;
 }
+
+Deno.test("holdCancel() forwards a request at once if only other backends wait", async () => {
+  // 55 contains the digits of the backend's ID.
+  assertEquals(await verdictAfter([55, 6]), "at_once");
+});
+
+Deno.test("holdCancel() holds a request until its backend stops waiting", async () => {
+  assertEquals(await verdictAfter([BACKEND_PID], [4, BACKEND_PID], []), "after_wait");
+});
+
+Deno.test("holdCancel() holds a request while the primary does not respond", async () => {
+  assertEquals(await verdictAfter(NO_RESPONSE, NO_RESPONSE, []), "after_wait");
+});
+
+Deno.test("holdCancel() drops a request if the epoch ends during the wait", async () => {
+  assertEquals(await verdictAfter([BACKEND_PID], [BACKEND_PID]), "over");
+});

@@ -1,3 +1,5 @@
+// Servers load a new version of pg_hba.conf at different moments. So a router enforces both the version that a server
+// runs and the newest one, which it may load at any time.
 import { assertEquals } from "@std/assert";
 import {
   openPhase,
@@ -7,25 +9,32 @@ import {
 } from "../../tests/kits/server/router/routes_kit.ts";
 import { hbaVersionsOf } from "./hba_versions.ts";
 
-Deno.test("hbaVersionsOf() leaves out a version of pg_hba.conf that the node has rejected", () => {
-  const configs = [1, 2, 3].map((version) => ({
-    version,
-    parameters: {},
-    cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 } as const,
-    hba: [],
-    author: "",
-    comment: "",
-    atMs: 0,
-  }));
-  const state = { ...routedState(openPhase(1), { winner: 1, epoch: 1 }), configs };
-  const { report, ...seen } = routedPrimaryReport(1, 1);
+const NODE_ID = 1;
+const EPOCH = 1;
 
-  /** The versions that the router enforces for node 1, which runs version 1 and has rejected another. */
-  const versionsAfterRejecting = (hbaRefusedVersion: number): unknown => {
-    const observation = { ...seen, report: report && { ...report, hbaVersion: 1, hbaRefusedVersion } };
-    return hbaVersionsOf(state, reportsByMember([1, observation]))[1];
-  };
+/** Versions 1 to 3 of the cluster's configuration. Their content does not matter. */
+const CONFIGS = [1, 2, 3].map((version) => ({
+  version,
+  parameters: {},
+  cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 } as const,
+  hba: [],
+  author: "",
+  comment: "",
+  atMs: 0,
+}));
 
-  assertEquals(versionsAfterRejecting(3), [1]);
-  assertEquals(versionsAfterRejecting(2), [1, 3]);
+/** The versions that the router enforces for a server that runs one version, and has rejected another. */
+function enforcedVersions({ running, rejected }: { running: number; rejected: number }): unknown {
+  const state = { ...routedState(openPhase(EPOCH), { winner: NODE_ID, epoch: EPOCH }), configs: CONFIGS };
+  const observation = routedPrimaryReport(NODE_ID, EPOCH);
+  const report = observation.report && { ...observation.report, hbaVersion: running, hbaRefusedVersion: rejected };
+  return hbaVersionsOf(state, reportsByMember([NODE_ID, { ...observation, report }]))[NODE_ID];
+}
+
+Deno.test("hbaVersionsOf() leaves out the newest version if the server has rejected it", () => {
+  assertEquals(enforcedVersions({ running: 1, rejected: 3 }), [1]);
+});
+
+Deno.test("hbaVersionsOf() includes the newest version if the server has rejected only an older one", () => {
+  assertEquals(enforcedVersions({ running: 1, rejected: 2 }), [1, 3]);
 });

@@ -1,3 +1,6 @@
+// A router runs several threads, and merges what they report: their statistics, and their progress towards a planned
+// stop of PostgreSQL. That has the stages waiting, quiet (ready to pause the sessions), holding (pausing them) and
+// held.
 import { assertEquals } from "@std/assert";
 import { mergeProgress } from "./data_path/stop_progress.ts";
 import type { RouterJson } from "./schemas.ts";
@@ -46,44 +49,56 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
   };
 }
 
-Deno.test("mergeStats() sums the threads' counters, and takes the longest wait", () => {
-  const one = statsOf(1);
-  const ten = statsOf(10, {
-    drained: false,
-    has_quorum: false,
-    sessions: [
-      { port: "read_write", node: 1, role: "primary", epoch: 7, count: 10 },
-      { port: "read_only", node: 1, role: "standby", epoch: 0, count: 2 },
-    ],
-  });
-
-  assertEquals(mergeStats([one]), one);
-  assertEquals(
-    mergeStats([one, ten]),
-    statsOf(11, {
-      has_quorum: false,
-      sessions: [
-        { port: "read_write", node: 1, role: "primary", epoch: 7, count: 11 },
-        { port: "read_only", node: 1, role: "standby", epoch: 0, count: 2 },
-      ],
-      longest_wait_ms: 40,
-    }),
-  );
+Deno.test("mergeStats() returns the statistics of a single thread unchanged", () => {
+  assertEquals(mergeStats([statsOf(1)]), statsOf(1));
 });
 
-Deno.test("mergeProgress() reports the stage of the slowest thread, or holding once one thread holds", () => {
-  for (
-    const [stage, other, otherStop, merged] of [
-      ["quiet", "waiting", "a", "waiting"],
-      ["quiet", "quiet", "a", "quiet"],
-      ["held", "quiet", "a", "holding"],
-      ["held", "held", "a", "held"],
-      ["quiet", "held", "an earlier stop", "waiting"],
-    ] as const
-  ) {
-    assertEquals(mergeProgress([{ stop: "a", stage }, { stop: otherStop, stage: other }]), {
-      stop: "a",
-      stage: merged,
-    });
-  }
+Deno.test("mergeStats() sums every number except the epoch and the longest wait", () => {
+  const merged = mergeStats([statsOf(1, { longest_wait_ms: 4 }), statsOf(10, { longest_wait_ms: 40 })]);
+
+  assertEquals(merged, statsOf(11, { longest_wait_ms: 40 }));
+});
+
+Deno.test("mergeStats() sums the sessions of each route separately", () => {
+  const writers = { port: "read_write", node: 1, role: "primary", epoch: 7 } as const;
+  const readers = { port: "read_only", node: 1, role: "standby", epoch: 0 } as const;
+
+  const merged = mergeStats([
+    statsOf(1, { sessions: [{ ...writers, count: 1 }] }),
+    statsOf(1, { sessions: [{ ...writers, count: 10 }, { ...readers, count: 2 }] }),
+  ]);
+
+  assertEquals(merged.sessions, [{ ...writers, count: 11 }, { ...readers, count: 2 }]);
+});
+
+Deno.test("mergeStats() is drained if any thread is", () => {
+  const merged = mergeStats([statsOf(1, { drained: true }), statsOf(1, { drained: false })]);
+
+  assertEquals(merged.drained, true);
+});
+
+Deno.test("mergeStats() has no quorum if any thread lacks it", () => {
+  const merged = mergeStats([statsOf(1, { has_quorum: true }), statsOf(1, { has_quorum: false })]);
+
+  assertEquals(merged.has_quorum, false);
+});
+
+// The progress of a thread towards the stop with the ID "a".
+const WAITING = { stop: "a", stage: "waiting" } as const;
+const QUIET = { stop: "a", stage: "quiet" } as const;
+const HOLDING = { stop: "a", stage: "holding" } as const;
+const HELD = { stop: "a", stage: "held" } as const;
+
+Deno.test("mergeProgress() reports the stage of the slowest thread", () => {
+  assertEquals(mergeProgress([QUIET, WAITING]), WAITING);
+  assertEquals(mergeProgress([QUIET, QUIET]), QUIET);
+  assertEquals(mergeProgress([HELD, HELD]), HELD);
+});
+
+Deno.test("mergeProgress() reports holding while only some threads have held their sessions", () => {
+  assertEquals(mergeProgress([HELD, QUIET]), HOLDING);
+});
+
+Deno.test("mergeProgress() counts a thread that reports on another stop as waiting", () => {
+  assertEquals(mergeProgress([QUIET, { ...HELD, stop: "an earlier stop" }]), WAITING);
 });

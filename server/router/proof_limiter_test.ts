@@ -1,113 +1,130 @@
-// A standalone router has a node check its clients' SCRAM proofs. The limiter keeps it from guessing passwords that
-// way.
+// A router that runs apart from the nodes has a node check its clients' SCRAM proofs. The limiter keeps the holder of
+// the router's API token from guessing passwords that way. Each token has a few slots for checks, and a queue. A wrong
+// proof keeps its slot for one delay before it is answered, whereas a correct one is answered at once.
 import { assertEquals } from "@std/assert";
 import { setImmediate } from "node:timers/promises";
 import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { PROOF_REJECTED } from "./data_path/questions.ts";
 import { ProofLimiter } from "./proof_limiter.ts";
 
-const VERIFIER = "SCRAM-SHA-256$…";
-const STRANGER = "192.0.2.1";
+const SLOTS = 10;
+const QUEUE_LENGTH = 100;
+const DELAY_MS = 500;
+
+// The answers to a proof.
+const CORRECT = "SCRAM-SHA-256$…";
+const WRONG = PROOF_REJECTED;
+const DROPPED = null;
 
 /** A limiter on a manual clock, and what has happened to the proofs that were sent to it. */
 class LimiterFixture {
   checkedCount = 0;
-  readonly answers: (string | null)[] = [];
+  readonly #answers: (string | null)[] = [];
   readonly #clock = manualClock();
   readonly #limiter = new ProofLimiter(this.#clock, new AbortController().signal);
+  #addressCount = 0;
 
-  /** Submits `count` proofs whose check returns `answer`. A proof that is dropped is answered with null. */
-  async send(count: number, clientHost: string, answer: string, caller = "web"): Promise<void> {
+  /** Submits `count` proofs whose check returns `answer`. By default, all come from one address and one token. */
+  async send(count: number, answer: string, { address = "192.0.2.1", token = "web" } = {}): Promise<void> {
     const check = (): Promise<string> => {
       this.checkedCount += 1;
       return Promise.resolve(answer);
     };
     for (let sent = 0; sent < count; sent++) {
-      this.#limiter.run(caller, clientHost, check).then((received) => this.answers.push(received));
+      this.#limiter.run(token, address, check).then((received) => this.#answers.push(received));
     }
     await setImmediate();
   }
 
-  async passHalfSeconds(count: number): Promise<void> {
+  /** Submits wrong proofs, each from an address that has not been seen before. */
+  async floodFromNewAddresses(count: number): Promise<void> {
+    for (let sent = 0; sent < count; sent++) {
+      await this.send(1, WRONG, { address: `2001:db8::${this.#addressCount++}` });
+    }
+  }
+
+  async passDelays(count: number): Promise<void> {
     for (let passed = 0; passed < count; passed++) {
-      this.#clock.pass(500);
+      this.#clock.pass(DELAY_MS);
       await setImmediate();
     }
   }
 
   countOf(answer: string | null): number {
-    return this.answers.filter((received) => received === answer).length;
+    return this.#answers.filter((received) => received === answer).length;
   }
 }
 
-Deno.test("at most 20 wrong proofs per second are answered for a token, whatever the clients' addresses", async () => {
-  const fixture = new LimiterFixture();
-  for (let index = 0; index < 100; index++) {
-    await fixture.send(1, `192.0.2.${index}`, PROOF_REJECTED);
-  }
+Deno.test("each slot answers one wrong proof per delay, whatever the clients' addresses", async () => {
+  const limiter = new LimiterFixture();
+  await limiter.floodFromNewAddresses(100);
 
-  await fixture.passHalfSeconds(4);
+  await limiter.passDelays(4);
 
-  // Two seconds' worth is answered, and the next batch of 10 is checked but not answered yet.
-  assertEquals([fixture.countOf(PROOF_REJECTED), fixture.checkedCount], [40, 50]);
+  assertEquals(limiter.countOf(WRONG), 4 * SLOTS);
+  assertEquals(limiter.checkedCount, 5 * SLOTS, "only the next batch has been checked too");
 });
 
 Deno.test("a correct proof queues behind earlier wrong ones", async () => {
-  const fixture = new LimiterFixture();
-  await fixture.send(30, STRANGER, PROOF_REJECTED);
+  const limiter = new LimiterFixture();
+  await limiter.send(3 * SLOTS, WRONG);
 
-  await fixture.send(1, STRANGER, VERIFIER);
-  await fixture.passHalfSeconds(2);
-  assertEquals(fixture.countOf(VERIFIER), 0);
+  await limiter.send(1, CORRECT);
+  await limiter.passDelays(2);
+  assertEquals(limiter.countOf(CORRECT), 0);
 
-  await fixture.passHalfSeconds(1);
-  assertEquals(fixture.countOf(VERIFIER), 1);
+  await limiter.passDelays(1);
+  assertEquals(limiter.countOf(CORRECT), 1);
 });
 
 Deno.test("correct proofs are not rate-limited", async () => {
-  const fixture = new LimiterFixture();
+  const limiter = new LimiterFixture();
 
-  await fixture.send(250, STRANGER, VERIFIER);
+  await limiter.send(250, CORRECT);
 
-  assertEquals(fixture.countOf(VERIFIER), 250);
+  assertEquals(limiter.countOf(CORRECT), 250);
 });
 
-Deno.test("a full queue drops a stranger's wrong proofs, and not those of clients at another address", async () => {
-  const fixture = new LimiterFixture();
-  await fixture.send(200, STRANGER, PROOF_REJECTED);
-  // Ten proofs are being checked, and the queue holds 100.
-  assertEquals(fixture.countOf(null), 90);
+Deno.test("wrong proofs beyond the slots and the queue are dropped", async () => {
+  const limiter = new LimiterFixture();
 
-  await fixture.send(50, "10.0.0.7", VERIFIER);
-  await fixture.send(200, STRANGER, PROOF_REJECTED);
-  await fixture.passHalfSeconds(10);
+  await limiter.send(200, WRONG);
 
-  assertEquals(fixture.countOf(VERIFIER), 50);
+  assertEquals(limiter.countOf(DROPPED), 200 - SLOTS - QUEUE_LENGTH);
 });
 
-Deno.test("a login from an address that has failed waits at most 5 seconds during a flood from new ones", async () => {
-  const fixture = new LimiterFixture();
-  let sentCount = 0;
-  const flood = async (count: number): Promise<void> => {
-    for (let sent = 0; sent < count; sent++) await fixture.send(1, `2001:db8::${sentCount++}`, PROOF_REJECTED);
-  };
-  await fixture.send(1, STRANGER, PROOF_REJECTED);
-  await flood(105);
+Deno.test("a flood from one address does not push another address out of the queue", async () => {
+  const limiter = new LimiterFixture();
+  await limiter.send(200, WRONG);
 
-  await fixture.send(1, STRANGER, VERIFIER);
-  for (let step = 0; step < 10; step++) {
-    await fixture.passHalfSeconds(1);
-    await flood(10);
+  await limiter.send(50, CORRECT, { address: "10.0.0.7" });
+  await limiter.send(200, WRONG);
+  await limiter.passDelays(QUEUE_LENGTH / SLOTS);
+
+  assertEquals(limiter.countOf(CORRECT), 50);
+});
+
+Deno.test("an address that has failed before is not overtaken by a flood from new ones", async () => {
+  const limiter = new LimiterFixture();
+  await limiter.send(1, WRONG);
+  // This leaves the queue nearly full.
+  await limiter.floodFromNewAddresses(QUEUE_LENGTH + SLOTS / 2);
+
+  await limiter.send(1, CORRECT);
+  for (let batch = 0; batch < QUEUE_LENGTH / SLOTS; batch++) {
+    await limiter.passDelays(1);
+    await limiter.floodFromNewAddresses(SLOTS);
   }
 
-  assertEquals([fixture.countOf(VERIFIER), fixture.countOf(null)], [1, 0]);
+  assertEquals(limiter.countOf(CORRECT), 1);
+  assertEquals(limiter.countOf(DROPPED), 0);
 });
 
 Deno.test("the wrong proofs of one token do not delay another token", async () => {
-  const fixture = new LimiterFixture();
-  await fixture.send(200, STRANGER, PROOF_REJECTED);
+  const limiter = new LimiterFixture();
+  await limiter.send(200, WRONG);
 
-  await fixture.send(1, STRANGER, VERIFIER, "other");
+  await limiter.send(1, CORRECT, { token: "other" });
 
-  assertEquals(fixture.countOf(VERIFIER), 1);
+  assertEquals(limiter.countOf(CORRECT), 1);
 });

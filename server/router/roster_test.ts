@@ -1,4 +1,7 @@
-// Each node keeps a roster of the standalone routers that poll it. The status shows the merged rosters.
+// A standalone router runs apart from the nodes, and polls them with an API token. Each node keeps a roster of these
+// routers, and the status shows the merged rosters. A poll carries the result of the router's self-test (a trial
+// connection through itself). A router that stops cleanly says goodbye; one that just stops polling is shown as lost.
+// By default, a poll is from the healthy router "first" with one session and the token "web", and reaches both nodes.
 import { assert, assertEquals } from "@std/assert";
 import { PASSING, routerPoll, selfTestIn } from "../../tests/kits/server/router_poll_kit.ts";
 import type { RoutersJson } from "../status/router_schemas.ts";
@@ -7,14 +10,22 @@ import { FORGOTTEN_MS } from "./router_update.ts";
 import type { RouterPoll } from "./schemas.ts";
 
 const WALL_MS = Date.UTC(2027, 0, 1);
+/** Long enough without a poll for a router to count as lost. */
 const SILENCE_MS = FORGOTTEN_MS + 1;
+/** Longer than the 30 seconds for which a router may run beside its replacement. */
+const BEYOND_OVERLAP_MS = 60_000;
+/** A last poll. Without a report, the router no longer takes part in planned stops of PostgreSQL either. */
 const GOODBYE = { goodbye: true, report: null };
-/** Half of what a note between nodes can hold, and some slack. */
+/** A release without self-tests, which reports none of these fields. */
+const OLDER_RELEASE = { selfTest: undefined, release: undefined, sessions: undefined };
+const MAX_ERROR_CHARS = 300;
+/** The limit on what a node sends of its roster: a little over half of a 64 KB message. */
 const MAX_EXTRACT_BYTES = 36 * 1024;
 
 /** The rosters of two nodes, with one clock. */
 class Nodes {
   nowMs = 0;
+  /** How often a roster has announced a change to the other nodes. */
   changes = 0;
   a = this.start();
   b = this.start();
@@ -54,77 +65,130 @@ Deno.test("a router that polls several nodes is shown once, with its newest repo
   assertEquals(nodes.status().tokens, [{ name: "web", routers: 1, unlisted: 0, sessions: 7 }]);
 });
 
-Deno.test("the self-test of an older release is pending until it listens, and then unknown", () => {
+Deno.test("the self-test of an older release is pending while the router has no report yet", () => {
   const nodes = new Nodes();
-  const older = { selfTest: undefined, release: undefined, sessions: undefined };
 
-  nodes.poll({ ...older, report: null });
+  nodes.poll({ ...OLDER_RELEASE, report: null });
+
   assertEquals(nodes.states(), ["web pending"]);
+});
 
-  nodes.poll(older);
+Deno.test("the self-test of an older release is unknown once the router reports", () => {
+  const nodes = new Nodes();
+  nodes.poll({ ...OLDER_RELEASE, report: null });
+
+  nodes.poll(OLDER_RELEASE);
+
   assertEquals(nodes.states(), ["web unknown"]);
 });
 
-Deno.test("a router that disappears without a goodbye is lost for some minutes", () => {
+Deno.test("a router that stops polling without a goodbye is lost", () => {
   const nodes = new Nodes();
   nodes.poll({});
 
   nodes.nowMs += SILENCE_MS;
-  assertEquals([nodes.states(), nodes.status().tokens], [["web lost"], []]);
 
-  nodes.nowMs += LOST_MS;
+  assertEquals(nodes.states(), ["web lost"]);
+  assertEquals(nodes.status().tokens, [], "it no longer counts for its token");
+});
+
+Deno.test("a lost router is eventually forgotten", () => {
+  const nodes = new Nodes();
+  nodes.poll({});
+
+  nodes.nowMs += SILENCE_MS + LOST_MS;
+
   assertEquals(nodes.states(), []);
 });
 
-/** What happens after a router has polled both nodes, and what is shown once its last poll is old. */
-const DEPARTURES: readonly (readonly [string, (nodes: Nodes) => void, string[]])[] = [
-  ["says goodbye", (nodes) => nodes.poll(GOODBYE), []],
-  ["says goodbye to only one node", (nodes) => nodes.poll(GOODBYE, { nodes: [nodes.b] }), []],
-  ["says goodbye, and a delayed poll follows", (nodes) => {
-    nodes.poll(GOODBYE);
-    nodes.poll({ sequence: 1 });
-  }, []],
-  ["says goodbye, but still takes part in planned stops", (nodes) => nodes.poll({ goodbye: true }), ["web lost"]],
-  ["crashes, and its successor stops cleanly", (nodes) => nodes.poll({ router: "next", ...GOODBYE }), []],
-  ["is replaced by one that overlaps with it", (nodes) => {
-    nodes.poll({ router: "next" });
-    nodes.nowMs += 1000;
-    nodes.poll({});
-    nodes.poll({ router: "next", ...GOODBYE });
-  }, []],
-  ["is given another token, and stops cleanly", (nodes) => nodes.poll(GOODBYE, { token: "new" }), []],
-  ["is followed by one on another address", (nodes) => {
-    nodes.poll({ router: "next", ...GOODBYE }, { address: "10.0.0.10" });
-  }, ["web lost"]],
-  ["is followed by one with another token", (nodes) => {
-    nodes.poll({ router: "next", ...GOODBYE }, { token: "other" });
-  }, ["web lost"]],
-  ["crashes long after another has started beside it", (nodes) => {
-    nodes.poll({ router: "next", ...GOODBYE });
-    nodes.nowMs += 60_000;
-    nodes.poll({});
-  }, ["web lost"]],
-];
-
-for (const [name, event, expected] of DEPARTURES) {
-  Deno.test(`a router is ${expected.length > 0 ? "" : "not "}shown as lost if it ${name}`, () => {
-    const nodes = new Nodes();
-    nodes.poll({});
-
-    event(nodes);
-    nodes.nowMs += SILENCE_MS;
-
-    assertEquals(nodes.states(), expected);
-  });
+/** Lets the router "first" poll, runs `events`, and returns the states once all polls are old. */
+function statesLongAfter(events: (nodes: Nodes) => void): string[] {
+  const nodes = new Nodes();
+  nodes.poll({});
+  events(nodes);
+  nodes.nowMs += SILENCE_MS;
+  return nodes.states();
 }
 
-Deno.test("only the routers that the status shows in contact stretch the interval of self-tests", () => {
+Deno.test("a router is not lost after a goodbye", () => {
+  const states = statesLongAfter((nodes) => nodes.poll(GOODBYE));
+
+  assertEquals(states, []);
+});
+
+Deno.test("a router is not lost if its goodbye reaches only one node", () => {
+  const states = statesLongAfter((nodes) => nodes.poll(GOODBYE, { nodes: [nodes.b] }));
+
+  assertEquals(states, []);
+});
+
+Deno.test("a router is not lost if an earlier poll arrives after its goodbye", () => {
+  const states = statesLongAfter((nodes) => {
+    nodes.poll(GOODBYE);
+    nodes.poll({ sequence: 1 });
+  });
+
+  assertEquals(states, []);
+});
+
+Deno.test("a router is not lost if it says goodbye with a new token", () => {
+  const states = statesLongAfter((nodes) => nodes.poll(GOODBYE, { token: "new" }));
+
+  assertEquals(states, []);
+});
+
+Deno.test("a router is lost if its goodbye still has a report", () => {
+  const states = statesLongAfter((nodes) => nodes.poll({ goodbye: true }));
+
+  assertEquals(states, ["web lost"]);
+});
+
+Deno.test("a crashed router is not lost if its successor stops cleanly", () => {
+  const states = statesLongAfter((nodes) => nodes.poll({ router: "next", ...GOODBYE }));
+
+  assertEquals(states, []);
+});
+
+Deno.test("a router is not lost if it briefly runs beside its successor", () => {
+  const states = statesLongAfter((nodes) => {
+    nodes.poll({ router: "next" });
+    nodes.nowMs += 1000;
+    nodes.poll({ router: "first" });
+    nodes.poll({ router: "next", ...GOODBYE });
+  });
+
+  assertEquals(states, []);
+});
+
+Deno.test("a router at another address is no successor of a lost one", () => {
+  const states = statesLongAfter((nodes) => nodes.poll({ router: "next", ...GOODBYE }, { address: "10.0.0.10" }));
+
+  assertEquals(states, ["web lost"]);
+});
+
+Deno.test("a router with another token is no successor of a lost one", () => {
+  const states = statesLongAfter((nodes) => nodes.poll({ router: "next", ...GOODBYE }, { token: "other" }));
+
+  assertEquals(states, ["web lost"]);
+});
+
+Deno.test("a router that started long before another's last poll is not its successor", () => {
+  const states = statesLongAfter((nodes) => {
+    nodes.poll({ router: "next", ...GOODBYE });
+    nodes.nowMs += BEYOND_OVERLAP_MS;
+    nodes.poll({ router: "first" });
+  });
+
+  assertEquals(states, ["web lost"]);
+});
+
+Deno.test("countInContact() leaves out routers that are lost or have said goodbye", () => {
   const nodes = new Nodes();
   nodes.poll({ router: "lost" }, { address: "10.0.0.8" });
   nodes.nowMs += SILENCE_MS;
 
-  nodes.poll({ router: "shown" });
-  nodes.poll({ router: "hidden", ...GOODBYE }, { token: "mallory" });
+  nodes.poll({ router: "running" });
+  nodes.poll({ router: "stopped", ...GOODBYE }, { token: "other" });
 
   assertEquals(nodes.a.countInContact(), 1);
 });
@@ -132,81 +196,115 @@ Deno.test("only the routers that the status shows in contact stretch the interva
 Deno.test("a lost router is forgotten when another starts with its token and address", () => {
   const nodes = new Nodes();
   nodes.poll({});
-  nodes.nowMs += 60_000;
+  nodes.nowMs += BEYOND_OVERLAP_MS;
 
   nodes.poll({ router: "next" }, { nodes: [nodes.a] });
 
   assertEquals(nodes.states(), ["web passing"]);
 });
 
-Deno.test("a router is not lost while it reaches one node, or because a node has restarted", () => {
+Deno.test("a router is not lost while it reaches one node", () => {
   const nodes = new Nodes();
   nodes.poll({});
 
   nodes.nowMs += SILENCE_MS;
   nodes.poll({}, { nodes: [nodes.a] });
+
   assertEquals(nodes.states(), ["web passing"]);
+});
+
+Deno.test("a router is not lost because a node has restarted", () => {
+  const nodes = new Nodes();
+  nodes.poll({});
 
   nodes.b = nodes.start();
+
   assertEquals(nodes.states(), ["web passing"]);
 });
 
 Deno.test("a router is not lost if the roster of the node that it reaches is too full to list it", () => {
   const nodes = new Nodes();
-  const pollAll = (rosters: RouterRoster[], from: number): void => {
-    for (let at = from; at < 250; at++) nodes.poll({ router: `r${at}` }, { address: `10.0.1.${at}`, nodes: rosters });
-  };
-  pollAll([nodes.b], 240);
+  // A node lists only about a hundred routers in full.
+  const ids = Array.from({ length: 250 }, (_, id) => id);
+  const poll = (id: number, node: RouterRoster) =>
+    nodes.poll({ router: `r${id}` }, { address: `10.0.1.${id}`, nodes: [node] });
+  const lastTen = ids.slice(-10);
+  for (const id of lastTen) poll(id, nodes.b);
 
   nodes.nowMs += SILENCE_MS;
-  pollAll([nodes.a], 0);
+  for (const id of ids) poll(id, nodes.a);
 
   assertEquals(new Set(nodes.states()), new Set(["web passing"]));
-  assertEquals(nodes.status().tokens.map(({ routers, sessions }) => [routers, sessions]), [[250, 250]]);
+  assertEquals(nodes.status().tokens.map(({ routers, sessions }) => ({ routers, sessions })), [
+    { routers: ids.length, sessions: ids.length },
+  ]);
 });
 
-Deno.test("a flood of routers with one token neither exceeds the size limit nor hides other tokens' routers", () => {
+/** Nodes at which the tokens "shop" and "wiki" have one router each, and "evil" has thousands with long errors. */
+function createFloodedNodes(): Nodes {
   const nodes = new Nodes();
-  const selfTest = { ...selfTestIn("failing"), error: "\u20ac".repeat(300) };
+  nodes.poll({ selfTest: selfTestIn("intermittent") }, { token: "shop", nodes: [nodes.a] });
+  nodes.poll({ router: "quiet" }, { token: "wiki", nodes: [nodes.a] });
+  const selfTest = { ...selfTestIn("failing"), error: "€".repeat(MAX_ERROR_CHARS) };
+  for (let id = 0; id < 2000; id++) nodes.poll({ router: `r${id}`, selfTest }, { token: "evil", nodes: [nodes.a] });
+  return nodes;
+}
 
-  nodes.poll({ selfTest: selfTestIn("intermittent") }, { token: "shop" });
-  nodes.poll({ router: "quiet" }, { token: "wiki" });
-  for (let at = 0; at < 2000; at++) nodes.poll({ router: `r${at}`, selfTest }, { token: "evil", nodes: [nodes.a] });
-  nodes.b = nodes.start();
+Deno.test("a flood of routers with one token does not hide those of other tokens", () => {
+  const states = createFloodedNodes().states();
 
-  const states = nodes.states();
-  const [first, second] = states;
-  assertEquals([first, second, states.at(-1)], ["evil failing", "shop intermittent", "wiki passing"]);
-  const { size } = new Blob([JSON.stringify(nodes.a.extract(WALL_MS))]);
+  // The tokens take turns at listing their unhealthy routers, and healthy ones come last.
+  assertEquals(states.at(0), "evil failing");
+  assertEquals(states.at(1), "shop intermittent");
+  assertEquals(states.at(-1), "wiki passing");
+});
+
+Deno.test("a flood of routers does not make a roster too large to send", () => {
+  const extract = createFloodedNodes().a.extract(WALL_MS);
+
+  const { size } = new Blob([JSON.stringify(extract)]);
   assert(size < MAX_EXTRACT_BYTES, `${size} bytes`);
 });
 
-Deno.test("a router's texts are escaped, and its numbers limited", () => {
+Deno.test("a router's error is made safe for terminals and chat messages", () => {
   const nodes = new Nodes();
   const error = "\x1b[2J\n<!channel> [a](b) \u202e\u200b\0" + "x".repeat(260);
 
-  nodes.poll({ release: "1.0\x1b[31m", sessions: 1e300, selfTest: { ...selfTestIn("failing"), error } });
+  nodes.poll({ selfTest: { ...selfTestIn("failing"), error } });
 
   const [router] = nodes.status().standalone;
   const escaped = String.raw`\u001b[2J\u000a\u003c!channel\u003e [a]\u0028b) \u202e\u200b\u0000`;
-  assertEquals([router?.version, router?.sessions], [null, 1_000_000]);
-  assertEquals(router?.self_test.error, escaped.padEnd(300, "x"));
+  assertEquals(router?.self_test.error, escaped.padEnd(MAX_ERROR_CHARS, "x"));
 });
 
-Deno.test("a roster notifies the other nodes of a change of state, but not of every poll", () => {
+Deno.test("a router's malformed version is not shown", () => {
   const nodes = new Nodes();
-  const changesOf = (fields: Partial<RouterPoll>): number => {
+
+  nodes.poll({ release: "1.0\x1b[31m" });
+
+  const [router] = nodes.status().standalone;
+  assertEquals(router?.version, null);
+});
+
+Deno.test("a router's number of sessions is capped at a million", () => {
+  const nodes = new Nodes();
+
+  nodes.poll({ sessions: 1e300 });
+
+  const [router] = nodes.status().standalone;
+  assertEquals(router?.sessions, 1_000_000);
+});
+
+Deno.test("a roster announces only the polls that change a router's state", () => {
+  const nodes = new Nodes();
+  const announcementsOf = (fields: Partial<RouterPoll>): number => {
     const before = nodes.changes;
     nodes.poll(fields, { nodes: [nodes.a] });
     return nodes.changes - before;
   };
 
-  const polls = [
-    {},
-    { sessions: 9, selfTest: { ...PASSING, age_ms: 9 } },
-    { selfTest: selfTestIn("failing") },
-    GOODBYE,
-  ];
-
-  assertEquals(polls.map(changesOf), [1, 0, 1, 1]);
+  assertEquals(announcementsOf({}), 1, "a new router");
+  assertEquals(announcementsOf({ sessions: 9, selfTest: { ...PASSING, age_ms: 9 } }), 0, "only new numbers");
+  assertEquals(announcementsOf({ selfTest: selfTestIn("failing") }), 1, "a failing self-test");
+  assertEquals(announcementsOf(GOODBYE), 1, "a goodbye");
 });

@@ -1,4 +1,9 @@
-// The order of events in a move, with fake servers. tests/cluster/router/sessions.ts has real ones.
+// Tests how a real router moves a session in a switchover from node 1 to node 2, which are fake servers. The router
+// queries the session's state, holds (pauses) the session, and restores it on the next primary.
+//
+// Each primary reigns for one epoch, which goes through the phases sealing (the previous primary is fenced off),
+// granted (the new one is being promoted) and open. `fixture.know()` changes the router's view of that. On a
+// connection, `take(n)` reads n bytes, and `rest()` reads until it is closed.
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { formatLsn, numbersBetween, pollUntil, systemClock } from "../../base/mod.ts";
 import type { RouterStage } from "../../pg/policy/mod.ts";
@@ -24,14 +29,31 @@ const QUERY = protocolMessage("Q", "insert\0");
 /** Where the next primary's timeline forks off. It has every commit up to here. */
 const FORK_LSN = 1000;
 const SEALING = { kind: "sealing", epoch: 2, attempt: { kind: "planned", target: 2 }, catchUp: null } as const;
+const BEFORE_SWITCHOVER = reportsByMember([1, routedPrimaryReport(1, 1)], [2, routedStandbyReport(2, 1)]);
+const NODE_2_CHOSEN = {
+  grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
+  seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
+};
+/** Has the process ID and key that a fake server gives its first session. */
+const CANCEL_FIRST_SESSION = cancelPacket(1, 1001);
+const QUERY_CANCELED = "C57014";
+
+/** Reads a protocol message: a type byte, a 32-bit length that includes itself, and a body. */
+async function takeMessage(connection: TestConnection): Promise<{ type: string; body: string }> {
+  const header = await connection.take(5);
+  const body = await connection.take(new DataView(header.buffer).getInt32(1) - 4);
+  return { type: String.fromCharCode(header[0] ?? 0), body: new TextDecoder().decode(body) };
+}
 
 /** Reads a request of the router's own up to its Sync. */
 async function takeRequest(server: TestConnection): Promise<void> {
-  for (let type = ""; type !== "S";) {
-    const header = await server.take(5);
-    type = String.fromCharCode(header[0] ?? 0);
-    await server.take(new DataView(header.buffer).getInt32(1) - 4);
-  }
+  let message = await takeMessage(server);
+  while (message.type !== "S") message = await takeMessage(server);
+}
+
+/** The state of a session that has nothing but a WAL position, up to which it has written. */
+function stateRow(lsn: number): string[] {
+  return ["position", "", formatLsn(lsn), ""];
 }
 
 /** Responds to a query of the router's own with `rows`. */
@@ -47,85 +69,90 @@ async function untilStage({ router }: RouterFixture, stage: RouterStage): Promis
   assertEquals(await pollUntil(hasReachedStage, limits), true, stage);
 }
 
-/** Begins a switchover to node 2, and returns when the session is held. It has written up to `lsn`. */
+/** Begins the switchover, and returns a held session that has committed up to `lsn`, and then sent `pending`. */
 async function holdSession(
   fixture: RouterFixture,
-  lsn: number,
-  held = QUERY,
+  { lsn = FORK_LSN, pending = [QUERY] }: { lsn?: number; pending?: readonly Uint8Array[] } = {},
 ): Promise<{ client: TestConnection; server: TestConnection }> {
   const session = await establishSession(fixture);
-  const primary = routedPrimaryReport(1, 1);
-  fixture.know({
-    phase: { kind: "open", epoch: 1, switchover: { number: 0, target: 2 } },
-    seen: reportsByMember([1, primary], [2, routedStandbyReport(2, 1)]),
-  });
-  await answerRouterQuery(session.server, ["position", "", formatLsn(lsn), ""]);
+  fixture.know({ phase: { kind: "open", epoch: 1, switchover: { number: 0, target: 2 } }, seen: BEFORE_SWITCHOVER });
+  await answerRouterQuery(session.server, stateRow(lsn));
   await untilStage(fixture, "held");
-  await session.client.send(held);
+  await session.client.send(Uint8Array.from(pending.flatMap((message) => [...message])));
   return session;
 }
 
 /** Makes node 2 the primary, accepting connections. */
-function openNextEpoch(fixture: RouterFixture): void {
-  fixture.know({
-    phase: openPhase(2),
-    grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
-    seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
-  });
+function completeSwitchover(fixture: RouterFixture): void {
+  fixture.know({ phase: SEALING });
+  fixture.know({ ...NODE_2_CHOSEN, phase: openPhase(2) });
 }
 
-Deno.test("a held statement runs once, and only after the next epoch has opened (R36)", async () => {
+function abandonSwitchover(fixture: RouterFixture): void {
+  fixture.know({ phase: openPhase(1) });
+}
+
+async function sendCancelRequest(fixture: RouterFixture): Promise<void> {
+  const canceller = await fixture.dial();
+  await canceller.send(CANCEL_FIRST_SESSION);
+  assertEquals(await canceller.rest(), "");
+}
+
+Deno.test("a held statement never reaches the old primary (R36)", async () => {
   await using fixture = await openRouterFixture();
-  const { server } = await holdSession(fixture, FORK_LSN);
+  const { server } = await holdSession(fixture);
 
   fixture.know({ phase: SEALING });
-  assertEquals(await server.rest(), "");
 
-  fixture.know({
-    phase: { kind: "granted", epoch: 2 },
-    grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
-    seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
-  });
-  await fixture.until(({ waiting_reason: why }) => !!why?.includes("is being promoted"));
+  assertEquals(await server.rest(), "");
+});
+
+Deno.test("a held statement runs once on the next primary, when its epoch has opened (R36)", async () => {
+  await using fixture = await openRouterFixture();
+  const { server } = await holdSession(fixture);
+  fixture.know({ phase: SEALING });
+  await server.rest();
+  fixture.know({ ...NODE_2_CHOSEN, phase: { kind: "granted", epoch: 2 } });
+  await fixture.until(({ waiting_reason }) => waiting_reason?.includes("is being promoted") === true);
   assertEquals(fakeServerOf(fixture, 2).count(), 0);
 
-  openNextEpoch(fixture);
+  fixture.know({ phase: openPhase(2) });
   const next = await fakeServerOf(fixture, 2).session();
   await answerRouterQuery(next);
+
   assertEquals(await next.take(QUERY.length), QUERY);
   await fixture.until(({ moved }) => moved === 1);
-
+  // A failover closes the connection, which shows that nothing else was sent.
   fixture.know({ phase: { ...SEALING, epoch: 3, attempt: { kind: "automatic" } } });
   assertEquals(await next.rest(), "");
 });
 
 Deno.test("a held session ends if the next primary may lack one of its commits (R36)", async () => {
   await using fixture = await openRouterFixture();
-  const { client } = await holdSession(fixture, FORK_LSN + 1);
+  const { client } = await holdSession(fixture, { lsn: FORK_LSN + 1 });
 
-  fixture.know({ phase: SEALING });
-  openNextEpoch(fixture);
+  completeSwitchover(fixture);
 
   assertStringIncludes(await client.rest(), "may be missing some of this session's commits");
   assertEquals(fakeServerOf(fixture, 2).count(), 0);
 });
 
-Deno.test("a held session resumes on its server when the switchover is cancelled", async () => {
+Deno.test("a held session resumes on its server when the switchover is abandoned", async () => {
   await using fixture = await openRouterFixture();
-  const { server } = await holdSession(fixture, FORK_LSN);
+  const { server } = await holdSession(fixture);
 
-  fixture.know({ phase: openPhase(1) });
+  abandonSwitchover(fixture);
 
   assertEquals(await server.take(QUERY.length), QUERY);
 });
 
 Deno.test("a held session ends with the next primary's error if its state cannot be restored", async () => {
   await using fixture = await openRouterFixture();
-  const { client } = await holdSession(fixture, FORK_LSN);
-
-  fixture.know({ phase: SEALING });
-  openNextEpoch(fixture);
+  const { client } = await holdSession(fixture);
+  completeSwitchover(fixture);
   const next = await fakeServerOf(fixture, 2).session();
+
+  // The first of the router's two requests gets the error.
   await next.send(protocolMessage("E", "C42P01\0Mno such table\0\0"));
   await answerRouterQuery(next);
   await answerRouterQuery(next);
@@ -133,46 +160,45 @@ Deno.test("a held session ends with the next primary's error if its state cannot
   assertStringIncludes(await client.rest(), "no such table");
 });
 
-/** Holds a session whose client has sent some messages, and cancels them. */
-async function cancelHeld(fixture: RouterFixture, messages: readonly Uint8Array[]): ReturnType<typeof holdSession> {
-  const session = await holdSession(fixture, FORK_LSN, Uint8Array.from(messages.flatMap((message) => [...message])));
-  const cancel = await fixture.dial();
-  await cancel.send(cancelPacket(1, 1001));
-  assertEquals(await cancel.rest(), "");
-  return session;
-}
+/** Parse, Bind, Execute and Sync. */
+const EXTENDED_QUERY = ["P", "B", "E", "S"].map((type) => protocolMessage(type, "\0\0"));
 
-const EXTENDED = ["P", "B", "E", "S"].map((type) => protocolMessage(type, "\0\0"));
+const CANCELLABLE = [
+  { name: "a simple query", pending: [QUERY] },
+  { name: "an extended query", pending: EXTENDED_QUERY },
+];
 
-for (const [what, messages] of [["a simple query", [QUERY]], ["an extended query", EXTENDED]] as const) {
-  Deno.test(`a cancel request fails ${what} that is held, and the session continues`, async () => {
+for (const { name, pending } of CANCELLABLE) {
+  Deno.test(`a cancel request fails ${name} that is held, without ending the session`, async () => {
     await using fixture = await openRouterFixture();
-    const { client, server } = await cancelHeld(fixture, messages);
-    const header = await client.take(5);
-    const error = await client.take(new DataView(header.buffer).getInt32(1) - 4);
-    assertStringIncludes(new TextDecoder().decode(error), "C57014");
+    const { client, server } = await holdSession(fixture, { pending });
+    const nextQuery = protocolMessage("Q", "next\0");
 
-    const next = protocolMessage("Q", "next\0");
-    await client.send(next);
-    assertEquals(await client.take(READY.length), READY);
+    await sendCancelRequest(fixture);
+    const error = await takeMessage(client);
+    await client.send(nextQuery);
+    const ready = await client.take(READY.length);
+    abandonSwitchover(fixture);
 
-    fixture.know({ phase: openPhase(1) });
-    assertEquals(await server.take(next.length), next);
+    assertStringIncludes(error.body, QUERY_CANCELED);
+    assertEquals(ready, READY);
+    assertEquals(await server.take(nextQuery.length), nextQuery);
   });
 }
 
-for (
-  const [what, messages] of [
-    ["a pipeline", [...EXTENDED, ...EXTENDED]],
-    ["a BEGIN, after which a pipeline may still come", [protocolMessage("Q", "BEGIN\0")]],
-    ["a query that is still arriving", [QUERY.subarray(0, 7)]],
-  ] as const
-) {
-  Deno.test(`a cancel request for ${what} ends its held session, and nothing of it runs`, async () => {
-    await using fixture = await openRouterFixture();
-    const { client, server } = await cancelHeld(fixture, messages);
+const NOT_CANCELLABLE = [
+  { name: "a pipeline", pending: [...EXTENDED_QUERY, ...EXTENDED_QUERY] },
+  { name: "a BEGIN, after which a pipeline may still come", pending: [protocolMessage("Q", "BEGIN\0")] },
+  { name: "a query that is still arriving", pending: [QUERY.subarray(0, QUERY.length / 2 + 1)] },
+];
 
-    fixture.know({ phase: openPhase(1) });
+for (const { name, pending } of NOT_CANCELLABLE) {
+  Deno.test(`a cancel request ends a held session without running ${name}`, async () => {
+    await using fixture = await openRouterFixture();
+    const { client, server } = await holdSession(fixture, { pending });
+
+    await sendCancelRequest(fixture);
+    abandonSwitchover(fixture);
 
     assertEquals(await server.rest(), "");
     assertStringIncludes(await client.rest(), "None of its statements were executed");
@@ -181,19 +207,19 @@ for (
 
 /** The primary has not made the checkpoint of this switchover, so no session is held yet. */
 const UNPREPARED = { kind: "open", epoch: 1, switchover: { number: 1, target: null } } as const;
-const POSITION = ["position", "", formatLsn(FORK_LSN), ""];
+/** From this many sessions on, the router closes idle backends early, because each one slows the primary's shutdown. */
+const MANY_SESSIONS = 50;
 
-Deno.test("with many sessions, a planned stop releases the writer's backend but not those on an unaffected standby", async () => {
-  const seen = reportsByMember([1, routedPrimaryReport(1, 1)], [2, routedStandbyReport(2, 1)]);
-  await using fixture = await openRouterFixture({}, { seen });
+Deno.test("with many sessions, a switchover closes idle backends early, but only on the primary", async () => {
+  await using fixture = await openRouterFixture({}, { seen: BEFORE_SWITCHOVER });
   const readers = [];
-  for (const _ of numbersBetween(0, 50)) readers.push(await establishSession(fixture, 2, "read_only"));
+  for (const _ of numbersBetween(0, MANY_SESSIONS)) readers.push(await establishSession(fixture, 2, "read_only"));
   const writer = await establishSession(fixture);
 
   fixture.know({ phase: UNPREPARED });
-  for (const { server } of [...readers, writer]) await answerRouterQuery(server, POSITION);
+  for (const { server } of [...readers, writer]) await answerRouterQuery(server, stateRow(FORK_LSN));
 
   assertEquals(await writer.server.rest(), "");
   const { sessions } = await fixture.router.stats();
-  assertEquals(sessions.map(({ node, count }) => [node, count]), [[2, readers.length]]);
+  assertEquals(sessions.map(({ node, count }) => ({ node, count })), [{ node: 2, count: readers.length }]);
 });

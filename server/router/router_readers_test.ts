@@ -1,4 +1,5 @@
-// Tests read-only sessions after a connection to the only standby (node 2) has failed.
+// Tests read-only sessions through a real router, in front of two fake servers: a primary and its only standby. After a
+// failed connection, the router avoids the standby until a check succeeds. A check connects, and sends nothing.
 import { assertEquals } from "@std/assert";
 import {
   establishSession,
@@ -12,42 +13,48 @@ import {
   routedStandbyReport,
 } from "../../tests/kits/server/router/routes_kit.ts";
 
-const ONE_STANDBY = { seen: reportsByMember([1, routedPrimaryReport(1, 1)], [2, routedStandbyReport(2, 1)]) };
+const PRIMARY = 1;
+const STANDBY = 2;
+const EPOCH = 1;
+const ONE_STANDBY = {
+  seen: reportsByMember([PRIMARY, routedPrimaryReport(PRIMARY, EPOCH)], [STANDBY, routedStandbyReport(STANDBY, EPOCH)]),
+};
 
-/** Stops node 2's server, and listens on its port again after a reader has failed to connect there. */
-async function failOnce(fixture: RouterFixture, failReader: () => Promise<unknown>): Promise<Deno.TcpListener> {
-  const standby = fakeServerOf(fixture, 2);
-  standby[Symbol.dispose]();
-  await failReader();
-  return Deno.listen({ hostname: "127.0.0.1", port: standby.port });
+function stopStandby(fixture: RouterFixture): void {
+  fakeServerOf(fixture, STANDBY)[Symbol.dispose]();
 }
 
-Deno.test("readers use the primary instead of a standby that has failed, until a check without a login succeeds", async () => {
+function restartStandby(fixture: RouterFixture): Deno.TcpListener {
+  return Deno.listen({ hostname: "127.0.0.1", port: fakeServerOf(fixture, STANDBY).port });
+}
+
+/** Accepts a connection, and tells by its first read what it is. */
+async function acceptNext(standby: Deno.TcpListener): Promise<"check" | "login"> {
+  using connection = await standby.accept();
+  const bytesRead = await connection.read(new Uint8Array(1));
+  return bytesRead === null ? "check" : "login";
+}
+
+Deno.test("readers use the primary while a restarted standby has not been checked", async () => {
   await using fixture = await openRouterFixture({}, ONE_STANDBY);
-  using standby = await failOnce(fixture, () => establishSession(fixture, 1, "read_only"));
+  stopStandby(fixture);
+  await establishSession(fixture, PRIMARY, "read_only");
+  using standby = restartStandby(fixture);
 
-  await establishSession(fixture, 1, "read_only");
+  await establishSession(fixture, PRIMARY, "read_only");
 
-  // The router's check connects and disconnects without sending a byte.
-  using check = await standby.accept();
-  assertEquals(await check.read(new Uint8Array(1)), null);
+  assertEquals(await acceptNext(standby), "check");
 });
 
-Deno.test("readers wait for an avoided standby if they must not use the primary, and get it after a check", async () => {
+Deno.test("a reader that must not use the primary waits until a restarted standby has been checked", async () => {
   await using fixture = await openRouterFixture({ readOnlyFallback: false }, ONE_STANDBY);
-  using standby = await failOnce(fixture, async () => {
-    await fixture.login("read_only");
-    await fixture.until(({ waiting }) => waiting === 1);
-  });
+  stopStandby(fixture);
+  await fixture.login("read_only");
+  await fixture.until(({ waiting }) => waiting === 1);
 
-  const sentBytes: (number | null)[] = [];
-  for await (const connection of standby) {
-    using _closed = connection;
-    sentBytes.push(await connection.read(new Uint8Array(1)));
-    if (sentBytes.at(-1) !== null) break;
-  }
+  using standby = restartStandby(fixture);
 
-  // The first connection was the check, which sends nothing, and the primary got none.
-  const [firstConnectionBytes] = sentBytes;
-  assertEquals([firstConnectionBytes, fakeServerOf(fixture, 1).count()], [null, 0]);
+  assertEquals(await acceptNext(standby), "check");
+  while (await acceptNext(standby) !== "login") { /* Further checks may precede the reader's login. */ }
+  assertEquals(fakeServerOf(fixture, PRIMARY).count(), 0);
 });

@@ -1,6 +1,10 @@
 // Tests a real router against three fake PostgreSQL servers: node 1 is the primary, and nodes 2 and 3 are standbys.
-// `fixture.know()` changes the router's view of the cluster, and `fixture.until()` polls its statistics. On a
-// connection, `take(n)` reads n bytes, and `rest()` reads until it is closed.
+// Writers use the read-write port, and readers the read-only one. The router routes new writers only while it has a
+// lease, which it gets by confirming its routes with a quorum, and which lasts for one election timeout.
+//
+// `fixture.know()` changes the router's view of the cluster, and `fixture.until()` polls its statistics.
+// `establishSession(fixture, node)` logs in, and fails unless the login reaches that node. `echo()` asserts that a text
+// gets from one end to the other. On a connection, `take(n)` reads n bytes, and `rest()` reads until it is closed.
 import { assert, assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import {
   echo,
@@ -9,7 +13,9 @@ import {
   GREETING_BYTES,
   openRouterFixture,
   protocolMessage,
+  type RouterFixture,
   startupPacket,
+  type TestConnection,
   TLS_REQUEST_PACKET,
   untilLeased,
 } from "../../tests/kits/server/router/router_kit.ts";
@@ -26,6 +32,13 @@ const TOO_MANY_CONNECTIONS = "53300";
 const CONNECTION_FAILURE = "08006";
 const PROTOCOL_VIOLATION = "08P01";
 
+const MB = 1 << 20;
+const READY_FOR_QUERY = protocolMessage("Z", "I");
+/** PostgreSQL's warning that it has stopped waiting for standbys, after which it reports the commit as successful. */
+const CANCELLED_WAIT = protocolMessage("N", "SWARNING\0RSyncRepWaitForLSN\0\0");
+
+/** The cluster when a failover has begun. Each primary reigns for one epoch, and this one leads to the second. */
+const FAILING_OVER = { phase: sealingPhase(2) };
 /** The cluster after a failover to node 2. */
 const NEXT_EPOCH = {
   phase: openPhase(2),
@@ -33,7 +46,31 @@ const NEXT_EPOCH = {
   seen: reportsByMember([2, routedPrimaryReport(2, 2)], [3, routedStandbyReport(3, 2)]),
 };
 
-Deno.test("a router routes writers to the primary and relays their traffic", async () => {
+/** Logs in, and returns all that the router sends before it closes the connection. */
+async function refusalOfLogin(fixture: RouterFixture, port?: "read_only"): Promise<string> {
+  const client = await fixture.login(port);
+  return await client.rest();
+}
+
+function stopServer(fixture: RouterFixture, node: number): void {
+  fakeServerOf(fixture, node)[Symbol.dispose]();
+}
+
+/** Sends an SSLRequest, which the primary accepts ("S") or declines ("N"). Returns both ends. */
+async function requestTls(
+  fixture: RouterFixture,
+  answer: "S" | "N",
+): Promise<Record<"client" | "server", TestConnection>> {
+  const client = await fixture.dial();
+  await client.send(TLS_REQUEST_PACKET);
+  const server = await fakeServerOf(fixture, 1).next();
+  await server.take(TLS_REQUEST_PACKET.length);
+  await server.send(answer);
+  await client.take(1);
+  return { client, server };
+}
+
+Deno.test("a router relays between a writer and the primary", async () => {
   await using fixture = await openRouterFixture();
   const { client, server } = await establishSession(fixture);
 
@@ -44,8 +81,8 @@ Deno.test("a router routes writers to the primary and relays their traffic", asy
   assertEquals(sessions, [{ port: "read_write", node: 1, role: "primary", epoch: 1, count: 1 }]);
 });
 
-Deno.test("a router queues writers during a failover, and connects them to the new primary", async () => {
-  await using fixture = await openRouterFixture({}, { phase: sealingPhase(2) });
+Deno.test("a router queues writers during a failover until there is a new primary", async () => {
+  await using fixture = await openRouterFixture({}, FAILING_OVER);
   const clients = [await fixture.login(), await fixture.login()];
 
   await fixture.until(({ waiting }) => waiting === 2);
@@ -61,9 +98,10 @@ Deno.test("a router queues writers during a failover, and connects them to the n
 });
 
 Deno.test("a router refuses a writer after wait_timeout, with the reason", async () => {
-  await using fixture = await openRouterFixture({ waitTimeoutMs: 200 }, { phase: sealingPhase(2) });
+  await using fixture = await openRouterFixture({ waitTimeoutMs: 200 }, FAILING_OVER);
   await untilLeased(fixture);
-  const text = await (await fixture.login()).rest();
+
+  const text = await refusalOfLogin(fixture);
 
   assertStringIncludes(text, CANNOT_CONNECT_NOW);
   assertStringIncludes(text, "A primary change is in progress");
@@ -72,7 +110,7 @@ Deno.test("a router refuses a writer after wait_timeout, with the reason", async
 });
 
 Deno.test("a router tells a client that asked for TLS in plaintext why it is refused", async () => {
-  await using fixture = await openRouterFixture({ waitTimeoutMs: 100 }, { phase: sealingPhase(2) });
+  await using fixture = await openRouterFixture({ waitTimeoutMs: 100 }, FAILING_OVER);
   const client = await fixture.dial();
 
   await client.send(TLS_REQUEST_PACKET);
@@ -82,23 +120,43 @@ Deno.test("a router tells a client that asked for TLS in plaintext why it is ref
   assertStringIncludes(await client.rest(), CANNOT_CONNECT_NOW);
 });
 
-Deno.test("a router refuses clients beyond max_waiting and max_connections", async () => {
-  await using fixture = await openRouterFixture({ maxWaiting: 1, maxConnections: 2 }, { phase: sealingPhase(2) });
+Deno.test("a router refuses clients beyond max_waiting", async () => {
+  await using fixture = await openRouterFixture({ maxWaiting: 1 }, FAILING_OVER);
   await fixture.login();
   await fixture.until(({ waiting }) => waiting === 1);
-  assertStringIncludes(await (await fixture.login()).rest(), TOO_MANY_CONNECTIONS);
+
+  const text = await refusalOfLogin(fixture);
+
+  assertStringIncludes(text, TOO_MANY_CONNECTIONS);
+  const { refused } = await fixture.router.stats();
+  assertEquals(refused.waiting_full, 1);
+});
+
+Deno.test("a client that was refused a place in the queue does not count towards max_connections", async () => {
+  await using fixture = await openRouterFixture({ maxWaiting: 1, maxConnections: 2 }, FAILING_OVER);
+  await fixture.login();
+  await fixture.until(({ waiting }) => waiting === 1);
+  await refusalOfLogin(fixture);
 
   fixture.know(NEXT_EPOCH);
   await fakeServerOf(fixture, 2).session();
-  const second = await fixture.login();
-  await fakeServerOf(fixture, 2).session();
-  assertStringIncludes(await (await fixture.login()).rest(), TOO_MANY_CONNECTIONS);
-  const { refused } = await fixture.router.stats();
-  assertEquals([refused.waiting_full, refused.too_many], [1, 1]);
 
-  second[Symbol.dispose]();
-  await fixture.until(({ sessions }) => sessions.every(({ count }) => count === 1));
   await establishSession(fixture, 2);
+});
+
+Deno.test("a router refuses clients beyond max_connections until one leaves", async () => {
+  await using fixture = await openRouterFixture({ maxConnections: 2 });
+  await establishSession(fixture);
+  const { client, server } = await establishSession(fixture);
+
+  assertStringIncludes(await refusalOfLogin(fixture), TOO_MANY_CONNECTIONS);
+  const { refused } = await fixture.router.stats();
+  assertEquals(refused.too_many, 1);
+
+  client[Symbol.dispose]();
+  server[Symbol.dispose]();
+  await fixture.until(({ sessions }) => sessions.every(({ count }) => count === 1));
+  await establishSession(fixture);
 });
 
 Deno.test("a router terminates writers, but not readers, when a change of primary begins", async () => {
@@ -106,7 +164,8 @@ Deno.test("a router terminates writers, but not readers, when a change of primar
   const writer = await establishSession(fixture);
   const reader = await establishSession(fixture, 2, "read_only");
 
-  fixture.know({ phase: sealingPhase(2) });
+  fixture.know(FAILING_OVER);
+
   assertStringIncludes(await writer.client.rest(), CONNECTION_FAILURE);
   assertEquals(await writer.server.rest(), "");
 
@@ -119,39 +178,63 @@ Deno.test("a login that is interrupted by a change of primary fails with a hint 
   await using fixture = await openRouterFixture();
   const client = await fixture.login();
 
-  await (await fakeServerOf(fixture, 1).next()).take(startupPacket().length);
-  fixture.know({ phase: sealingPhase(2) });
+  const server = await fakeServerOf(fixture, 1).next();
+  await server.take(startupPacket().length);
 
-  assertMatch(await client.rest(), /57P03.*reconnect to continue/);
+  fixture.know(FAILING_OVER);
+
+  assertMatch(await client.rest(), new RegExp(`${CANNOT_CONNECT_NOW}.*reconnect to continue`));
 });
 
-Deno.test("a router terminates the readers of the standby that is promoted", async () => {
+Deno.test("a router terminates only the readers of the standby that is promoted", async () => {
   await using fixture = await openRouterFixture();
-  const [second, third] = [
-    await establishSession(fixture, 2, "read_only"),
-    await establishSession(fixture, 3, "read_only"),
-  ];
+  const onPromoted = await establishSession(fixture, 2, "read_only");
+  const onOther = await establishSession(fixture, 3, "read_only");
 
   fixture.know({ ...NEXT_EPOCH, phase: { kind: "granted", epoch: 2 } });
-  assertStringIncludes(await second.client.rest(), CONNECTION_FAILURE);
 
-  await echo(third.client, third.server, "still here");
+  assertStringIncludes(await onPromoted.client.rest(), CONNECTION_FAILURE);
+  await echo(onOther.client, onOther.server, "still here");
 });
 
-Deno.test("a router that has lost the quorum makes new writers wait and keeps old sessions", async () => {
-  await using fixture = await openRouterFixture({}, { electionTimeoutMs: 300 });
-  const old = await establishSession(fixture);
+const SHORT_LEASE = { electionTimeoutMs: 300 };
 
+/** Cuts the router off from the quorum, and returns a new writer, which has to wait. */
+async function loseQuorum(fixture: RouterFixture): Promise<TestConnection> {
   fixture.know({ hasContact: false });
   await fixture.until(({ has_quorum }) => !has_quorum);
-  const client = await fixture.login();
+  const writer = await fixture.login();
   await fixture.until(({ waiting }) => waiting === 1);
-  await establishSession(fixture, 2, "read_only");
-  await echo(old.client, old.server, "still here");
+  return writer;
+}
+
+Deno.test("a router without a quorum makes new writers wait until it is back", async () => {
+  await using fixture = await openRouterFixture({}, SHORT_LEASE);
+  await establishSession(fixture);
+  const writer = await loseQuorum(fixture);
 
   fixture.know({ hasContact: true });
+
   await fakeServerOf(fixture, 1).session();
-  await client.take(GREETING_BYTES);
+  await writer.take(GREETING_BYTES);
+});
+
+Deno.test("a router without a quorum keeps existing writers", async () => {
+  await using fixture = await openRouterFixture({}, SHORT_LEASE);
+  const { client, server } = await establishSession(fixture);
+
+  await loseQuorum(fixture);
+
+  await echo(client, server, "still here");
+});
+
+Deno.test("a router without a quorum accepts new readers", async () => {
+  await using fixture = await openRouterFixture({}, SHORT_LEASE);
+  await establishSession(fixture);
+
+  await loseQuorum(fixture);
+
+  await establishSession(fixture, 2, "read_only");
 });
 
 Deno.test("a router renews its lease for the current election timeout", async () => {
@@ -164,25 +247,46 @@ Deno.test("a router renews its lease for the current election timeout", async ()
   await fixture.until(({ has_quorum }) => !has_quorum);
 });
 
-Deno.test("a router confirms its routes with a quorum for writers, but not for readers", async () => {
+Deno.test("a router does not confirm its routes for a reader", async () => {
   await using fixture = await openRouterFixture();
-  await establishSession(fixture, 2, "read_only");
-  assertEquals(fixture.confirms(), 0);
 
-  const count = 20;
-  for (let remaining = count; remaining > 0; remaining--) await establishSession(fixture);
-  assert(fixture.confirms() >= 1);
-  assert(fixture.confirms() <= count);
+  await establishSession(fixture, 2, "read_only");
+
+  assertEquals(fixture.confirms(), 0);
 });
 
-Deno.test("a router routes readers to standbys round robin, and skips one that can't be reached", async () => {
+Deno.test("a router confirms its routes for writers, at most once for each", async () => {
   await using fixture = await openRouterFixture();
+  const writerCount = 20;
+
+  for (let i = 0; i < writerCount; i++) await establishSession(fixture);
+
+  assert(fixture.confirms() >= 1);
+  assert(fixture.confirms() <= writerCount);
+});
+
+Deno.test("a router routes readers to the standbys in turn", async () => {
+  await using fixture = await openRouterFixture();
+
   await establishSession(fixture, 2, "read_only");
   await establishSession(fixture, 3, "read_only");
-  fakeServerOf(fixture, 2)[Symbol.dispose]();
+});
+
+Deno.test("a router skips a standby that can't be reached", async () => {
+  await using fixture = await openRouterFixture();
+
+  stopServer(fixture, 2);
+
   await establishSession(fixture, 3, "read_only");
   await establishSession(fixture, 3, "read_only");
-  fakeServerOf(fixture, 3)[Symbol.dispose]();
+});
+
+Deno.test("a router sends readers to the primary if no standby can be reached", async () => {
+  await using fixture = await openRouterFixture();
+
+  stopServer(fixture, 2);
+  stopServer(fixture, 3);
+
   await establishSession(fixture, 1, "read_only");
 });
 
@@ -190,7 +294,8 @@ Deno.test("a router does not send readers to the primary if the fallback is disa
   await using fixture = await openRouterFixture({ readOnlyFallback: false, waitTimeoutMs: 200 }, {
     seen: reportsByMember([1, routedPrimaryReport(1, 1)]),
   });
-  const text = await (await fixture.login("read_only")).rest();
+
+  const text = await refusalOfLogin(fixture, "read_only");
 
   assertStringIncludes(text, CANNOT_CONNECT_NOW);
   assertEquals(fakeServerOf(fixture, 1).count(), 0);
@@ -199,42 +304,68 @@ Deno.test("a router does not send readers to the primary if the fallback is disa
 Deno.test("a router retries an unreachable primary until wait_timeout", async () => {
   await using fixture = await openRouterFixture({ waitTimeoutMs: 400 });
   await untilLeased(fixture);
-  fakeServerOf(fixture, 1)[Symbol.dispose]();
-  const text = await (await fixture.login()).rest();
+  stopServer(fixture, 1);
+
+  const text = await refusalOfLogin(fixture);
 
   assertStringIncludes(text, CONNECTION_FAILURE);
   assertStringIncludes(text, "node 1 is unreachable");
 });
 
-Deno.test("a router disconnects stalled and malformed clients without affecting others", async () => {
+Deno.test("a router disconnects only the client that stops reading", async () => {
   await using fixture = await openRouterFixture({ stallTimeoutMs: 300 });
   const healthy = await establishSession(fixture);
-  const neverReading = await establishSession(fixture);
+  const stalled = await establishSession(fixture);
 
-  const httpClient = await fixture.dial();
-  await httpClient.send("GET / HTTP/1.1\r\n\r\n");
-
-  // A client's deadline restarts when its server declines TLS, so this packet is there before the deadline runs.
-  const partialStartup = await fixture.dial();
-  await partialStartup.send(TLS_REQUEST_PACKET);
-  const declining = await fakeServerOf(fixture, 1).next();
-  await declining.take(TLS_REQUEST_PACKET.length);
-  await partialStartup.send(startupPacket().subarray(0, 10));
-  await fixture.configure({ startupTimeoutMs: 300 });
-  await declining.send("N");
-
-  const silent = await fixture.dial();
-  // This client never reads, so the data fills all buffers and blocks its server.
-  const flood = neverReading.server.send(new Uint8Array(64 << 20)).then(() => "taken", () => "cut");
-
-  assertEquals(await silent.rest(), "");
-  assertStringIncludes(await partialStartup.rest(), PROTOCOL_VIOLATION);
-  assertEquals(await httpClient.rest(), "");
-  assertEquals(await flood, "cut");
+  // This fills all buffers, so the write blocks until the router closes the connection.
+  await assertRejects(() => stalled.server.send(new Uint8Array(64 * MB)));
 
   await echo(healthy.client, healthy.server, "unhurt");
-  const { refused, terminated } = await fixture.router.stats();
-  assertEquals([refused.startup_timeout, refused.bad_startup, terminated.stalled], [2, 1, 1]);
+  const { terminated } = await fixture.router.stats();
+  assertEquals(terminated.stalled, 1);
+});
+
+Deno.test("a router disconnects only the client that speaks another protocol", async () => {
+  await using fixture = await openRouterFixture();
+  const healthy = await establishSession(fixture);
+  const client = await fixture.dial();
+
+  await client.send("GET / HTTP/1.1\r\n\r\n");
+
+  assertEquals(await client.rest(), "");
+  await echo(healthy.client, healthy.server, "unhurt");
+  const { refused } = await fixture.router.stats();
+  assertEquals(refused.bad_startup, 1);
+});
+
+Deno.test("a router disconnects only the client that sends nothing within the startup timeout", async () => {
+  await using fixture = await openRouterFixture();
+  const healthy = await establishSession(fixture);
+  await fixture.configure({ startupTimeoutMs: 300 });
+
+  const client = await fixture.dial();
+
+  assertEquals(await client.rest(), "");
+  await echo(healthy.client, healthy.server, "unhurt");
+  const { refused } = await fixture.router.stats();
+  assertEquals(refused.startup_timeout, 1);
+});
+
+Deno.test("a router sends an error if a startup packet is incomplete at the startup timeout", async () => {
+  await using fixture = await openRouterFixture();
+  const client = await fixture.dial();
+  // The deadline restarts when the server declines TLS. That lets the bytes arrive first, however slow the machine is.
+  await client.send(TLS_REQUEST_PACKET);
+  const server = await fakeServerOf(fixture, 1).next();
+  await server.take(TLS_REQUEST_PACKET.length);
+  await client.send(startupPacket().subarray(0, 10));
+  await fixture.configure({ startupTimeoutMs: 300 });
+
+  await server.send("N");
+
+  assertStringIncludes(await client.rest(), PROTOCOL_VIOLATION);
+  const { refused } = await fixture.router.stats();
+  assertEquals(refused.startup_timeout, 1);
 });
 
 Deno.test("a router forwards a half-close", async () => {
@@ -257,121 +388,127 @@ Deno.test("a slow, half-closed client receives everything that its server sent b
   await client.conn.closeWrite();
   assertEquals(await server.rest(), "");
 
-  const size = 16 << 20;
+  const size = 16 * MB;
   const sending = server.send(new Uint8Array(size)).then(() => server.conn.closeWrite());
-  let received = 0;
-  for (const chunk = new Uint8Array(65_536);;) {
-    const read = await client.conn.read(chunk);
-    if (read === null) break;
-    received += read;
-    await fixture.router.stats();
-  }
+  const received = await countBytesSlowly(fixture, client);
   await sending;
 
   assertEquals(received, size);
 });
 
-Deno.test("a router applies backpressure to a fast side and loses no byte", async () => {
-  await using fixture = await openRouterFixture();
-  const { client, server } = await establishSession(fixture);
-  const bytes = new Uint8Array(16 << 20);
-
-  for (let offset = 0; offset < bytes.length; offset += 4) {
-    bytes[offset] = offset >>> 16;
-    bytes[offset + 1] = offset >>> 8;
+/** Reads a connection to its end. A round trip to the router's thread after each read keeps the reader slow. */
+async function countBytesSlowly({ router }: RouterFixture, { conn }: TestConnection): Promise<number> {
+  const chunk = new Uint8Array(65_536);
+  let total = 0;
+  for (let count = await conn.read(chunk); count !== null; count = await conn.read(chunk)) {
+    total += count;
+    await router.stats();
   }
-
-  for (const [from, to] of [[client, server], [server, client]] as const) {
-    const chunk = new Uint8Array(1 << 20);
-    const sending = from.send(bytes);
-    const received = new Uint8Array(bytes.length);
-    for (let offset = 0; offset < bytes.length;) {
-      const count = await to.conn.read(chunk) ?? 0;
-      assert(count > 0);
-      received.set(chunk.subarray(0, count), offset);
-      offset += count;
-    }
-    await sending;
-    assertEquals(asText(received), asText(bytes));
-  }
-});
-
-/** Compared as one string: millions of numbers would take long. */
-function asText(bytes: Uint8Array): string {
-  return new TextDecoder("latin1").decode(bytes);
+  return total;
 }
 
-Deno.test("a router with proxy_protocol accepts a client with a PROXY header, and refuses one without", async () => {
-  await using fixture = await openRouterFixture({ proxyProtocol: true });
-  const client = await fixture.dial();
-  const signature = [13, 10, 13, 10, 0, 13, 10, 81, 85, 73, 84, 10];
-  const address = [10, 1, 2, 3, 10, 9, 9, 9, 0x1f, 0x90, 0x1d, 8];
+/** Sends far more than the sockets can buffer, and asserts that it all arrives in order. */
+async function assertBulkTransfer({ from, to }: Record<"from" | "to", TestConnection>): Promise<void> {
+  // Each four bytes hold their own position.
+  const sent = new Uint8Array(new Uint32Array(4 * MB).map((_, index) => index).buffer);
+  const received = new Uint8Array(sent.length);
 
-  // Version 2 with the PROXY command, TCP over IPv4, and 12 bytes of addresses and ports.
-  await client.send(Uint8Array.of(...signature, 0x21, 0x11, 0, 12, ...address));
-  await client.send(startupPacket());
-  await fakeServerOf(fixture, 1).session();
-  await client.take(GREETING_BYTES);
+  const sending = from.send(sent);
+  for (let offset = 0; offset < received.length;) {
+    const count = await to.conn.read(received.subarray(offset, offset + MB));
+    assert(count, "the connection is still open");
+    offset += count;
+  }
+  await sending;
 
-  assertStringIncludes(await (await fixture.login()).rest(), "PROXY");
+  // Comparing millions of numbers would take much longer than comparing two strings.
+  const decoder = new TextDecoder("latin1");
+  assertEquals(decoder.decode(received), decoder.decode(sent));
+}
+
+Deno.test("a router loses no byte under backpressure, in either direction", async () => {
+  await using fixture = await openRouterFixture();
+  const { client, server } = await establishSession(fixture);
+
+  await assertBulkTransfer({ from: client, to: server });
+  await assertBulkTransfer({ from: server, to: client });
 });
 
-Deno.test("a router continues in plaintext if the server does not encrypt, and passes encryption through if it does", async () => {
-  await using fixture = await openRouterFixture();
-  const [plaintextClient, tlsClient] = [await fixture.dial(), await fixture.dial()];
-  const warning = protocolMessage("N", "RSyncRepWaitForLSN\0\0");
+Deno.test("a router with proxy_protocol accepts a client with a PROXY header", async () => {
+  await using fixture = await openRouterFixture({ proxyProtocol: true });
+  const client = await fixture.dial();
+  const signature = new TextEncoder().encode("\r\n\r\n\0\r\nQUIT\n");
+  const proxyCommandOverTcp4 = [0x21, 0x11];
+  const addressesAndPorts = [10, 1, 2, 3, 10, 9, 9, 9, 0x1f, 0x90, 0x1d, 8];
 
-  // Without TLS, the router reads the warning of a cancelled commit wait, and closes the connection.
-  await plaintextClient.send(TLS_REQUEST_PACKET);
-  const plaintextServer = await fakeServerOf(fixture, 1).next();
-  await plaintextServer.take(TLS_REQUEST_PACKET.length);
-  await plaintextServer.send("N");
-  await plaintextClient.take(1);
-  await plaintextClient.send(startupPacket());
-  await plaintextServer.take(startupPacket().length);
-  await plaintextServer.send(protocolMessage("Z", "I"));
-  await plaintextClient.take(protocolMessage("Z", "I").length);
+  await client.send(
+    Uint8Array.of(...signature, ...proxyCommandOverTcp4, 0, addressesAndPorts.length, ...addressesAndPorts),
+  );
+  await client.send(startupPacket());
 
-  await plaintextServer.send(warning);
-  assertEquals(await plaintextClient.rest(), "");
+  await fakeServerOf(fixture, 1).session();
+  await client.take(GREETING_BYTES);
+});
 
-  // With TLS, it cannot read the same bytes, and relays them.
-  await tlsClient.send(TLS_REQUEST_PACKET);
-  const server = await fakeServerOf(fixture, 1).next();
+Deno.test("a router with proxy_protocol refuses a client without a PROXY header", async () => {
+  await using fixture = await openRouterFixture({ proxyProtocol: true });
 
-  await server.take(TLS_REQUEST_PACKET.length);
-  await server.send("S");
-  await tlsClient.take(1);
-  await server.send(warning);
-  assertEquals(await tlsClient.take(warning.length), warning);
+  const text = await refusalOfLogin(fixture);
+
+  assertStringIncludes(text, "PROXY");
 });
 
 Deno.test("a router closes the connection instead of relaying the success of an unreplicated commit", async () => {
   await using fixture = await openRouterFixture();
   const { client, server } = await establishSession(fixture);
+  const row = protocolMessage("D", "a row");
 
-  await server.send(
-    Uint8Array.of(
-      ...protocolMessage("D", "a row"),
-      ...protocolMessage("N", "SWARNING\0RSyncRepWaitForLSN\0\0"),
-      ...protocolMessage("C", "COMMIT\0"),
-      ...protocolMessage("Z", "I"),
-    ),
-  );
+  await server.send(Uint8Array.of(...row, ...CANCELLED_WAIT, ...protocolMessage("C", "COMMIT\0"), ...READY_FOR_QUERY));
 
-  assertEquals(await client.rest(), new TextDecoder().decode(protocolMessage("D", "a row")));
+  assertEquals(await client.rest(), new TextDecoder().decode(row));
   const { terminated } = await fixture.router.stats();
   assertEquals(terminated.cancelled_wait, 1);
 });
 
-Deno.test("a drained router keeps its sessions and refuses new connections until it resumes", async () => {
+Deno.test("a router still watches for unreplicated commits after the server has declined TLS", async () => {
   await using fixture = await openRouterFixture();
-  const old = await establishSession(fixture);
+  const { client, server } = await requestTls(fixture, "N");
+  await client.send(startupPacket());
+  await server.take(startupPacket().length);
+  await server.send(READY_FOR_QUERY);
+  await client.take(READY_FOR_QUERY.length);
+
+  await server.send(CANCELLED_WAIT);
+
+  assertEquals(await client.rest(), "");
+});
+
+Deno.test("a router relays bytes unread after the server has accepted TLS", async () => {
+  await using fixture = await openRouterFixture();
+  const { client, server } = await requestTls(fixture, "S");
+
+  await server.send(CANCELLED_WAIT);
+
+  assertEquals(await client.take(CANCELLED_WAIT.length), CANCELLED_WAIT);
+});
+
+Deno.test("a drained router keeps its sessions", async () => {
+  await using fixture = await openRouterFixture();
+  const { client, server } = await establishSession(fixture);
+
   const { drained } = await fixture.router.setDrained(true);
+
   assertEquals(drained, true);
+  await echo(client, server, "still here");
+});
+
+Deno.test("a drained router refuses new connections until it resumes", async () => {
+  await using fixture = await openRouterFixture();
+  await establishSession(fixture);
+
+  await fixture.router.setDrained(true);
   await assertRejects(() => fixture.dial(), Deno.errors.ConnectionRefused);
 
-  await echo(old.client, old.server, "still here");
   await fixture.router.setDrained(false);
   await establishSession(fixture);
 });
@@ -398,25 +535,35 @@ Deno.test("a router fails to start if its port is in use", async () => {
   );
 });
 
-Deno.test("a router leaks no file descriptors over many short sessions", async () => {
+/** Opens `count` sessions in turn, each of which is ended by `closer`, and waits until the router has none left. */
+async function churnSessions(fixture: RouterFixture, count: number, closer: "client" | "server"): Promise<void> {
+  for (let i = 0; i < count; i++) {
+    const { client, server } = await establishSession(fixture);
+    const [first, second] = closer === "client" ? [client, server] : [server, client];
+    first[Symbol.dispose]();
+    await second.rest();
+    second[Symbol.dispose]();
+  }
+  await fixture.until(({ sessions, connecting, waiting }) => sessions.length + connecting + waiting === 0);
+}
+
+function countOpenFiles(): number {
+  return [...Deno.readDirSync("/proc/self/fd")].length;
+}
+
+Deno.test("a router leaks no file descriptors, whichever side ends a session", async () => {
   await using fixture = await openRouterFixture();
-  const countFiles = (): number => [...Deno.readDirSync("/proc/self/fd")].length;
-  const round = async (count: number): Promise<void> => {
-    for (let remaining = count; remaining > 0; remaining--) {
-      const { client, server } = await establishSession(fixture);
-      (remaining % 2 === 0 ? client : server)[Symbol.dispose]();
-      await (remaining % 2 === 0 ? server : client).rest();
-      client[Symbol.dispose]();
-      server[Symbol.dispose]();
-    }
-    await fixture.until(({ sessions, connecting, waiting }) => sessions.length + connecting + waiting === 0);
-  };
+  // The first sessions may open files that stay open.
+  await churnSessions(fixture, 10, "client");
+  await churnSessions(fixture, 10, "server");
+  const before = countOpenFiles();
+  const tolerance = 2;
 
-  await round(20);
-  const before = countFiles();
-  await round(500);
+  await churnSessions(fixture, 250, "client");
+  await churnSessions(fixture, 250, "server");
 
-  assert(countFiles() <= before + 2, `${before} files, then ${countFiles()}`);
+  const after = countOpenFiles();
+  assert(after <= before + tolerance, `${before} files, then ${after}`);
 });
 
 Deno.test("a server with a running statement learns that its client has disconnected", async () => {

@@ -1,10 +1,11 @@
-// Tests computeRoutingTable() on a cluster of three nodes, in which node 1 is the primary of epoch 4.
-import { assertEquals } from "@std/assert";
-import { type ClusterPhase, NO_TAGS } from "../../../pg/cluster/mod.ts";
-import type { Observations } from "../../../pg/policy/mod.ts";
+// computeRoutingTable() decides where clients go, from the cluster's state and the nodes' latest reports. Each primary
+// reigns for one epoch. A change of primary goes through the phases sealing (the old one is fenced off), granted (the
+// new one is chosen) and open. By default, node 1 is the primary of an open epoch, and nodes 2 and 3 are its standbys.
+import { assertEquals, assertNotEquals } from "@std/assert";
+import { type ClusterPhase, type DatabaseNode, NO_TAGS } from "../../../pg/cluster/mod.ts";
+import type { Observation } from "../../../pg/policy/mod.ts";
 import {
   openPhase,
-  reportsByMember,
   routedMember,
   routedPrimaryReport,
   routedStandbyReport,
@@ -14,175 +15,214 @@ import {
 import { computeRoutingTable, type RoutingSettings } from "../compute_routes.ts";
 import type { RoutingTable } from "./route_table.ts";
 
-const RULES: RoutingSettings = {
-  maxLagBytes: 100,
+const EPOCH = 4;
+/** The WAL position in the primary's report. */
+const PRIMARY_LSN = 1000;
+const MAX_LAG_BYTES = 100;
+const SETTINGS: RoutingSettings = {
+  maxLagBytes: MAX_LAG_BYTES,
   readOnlyFallback: true,
   maxLogins: 0,
   lastResort: null,
   preparedMs: 0,
 };
-const GRANT = { winner: 1, epoch: 4 };
-const PRIMARY = routedPrimaryReport(1, 4);
-const STANDBY_2 = routedStandbyReport(2, 4);
-const STANDBY_3 = routedStandbyReport(3, 4);
-const ALL_HEALTHY = reportsByMember([1, PRIMARY], [2, STANDBY_2], [3, STANDBY_3]);
 
-/** A routing table by node ID, with 0 for none. Existing read-only sessions may stay on the `readers`. */
-interface Summary {
+function standby(id: number, change?: Parameters<typeof routedStandbyReport>[2]): Observation {
+  return routedStandbyReport(id, EPOCH, change);
+}
+
+const PRIMARY = routedPrimaryReport(1, EPOCH);
+const HEALTHY_REPORTS = { 1: PRIMARY, 2: standby(2), 3: standby(3) };
+const LAGGING = standby(2, { replayLsn: 0 });
+
+interface Scenario {
+  readonly phase?: ClusterPhase;
+  readonly members?: readonly DatabaseNode[];
+  /** By node ID. */
+  readonly reports?: Readonly<Record<number, Observation>>;
+  readonly settings?: Partial<RoutingSettings>;
+}
+
+function tableFor({ phase = openPhase(EPOCH), members, reports = HEALTHY_REPORTS, settings }: Scenario): RoutingTable {
+  const state = routedState(phase, { winner: 1, epoch: EPOCH }, members);
+  const observations = new Map(Object.entries(reports).map(([id, report]) => [Number(id), report]));
+  return computeRoutingTable(state, observations, { ...SETTINGS, ...settings });
+}
+
+/** A routing table by node ID. */
+interface Routes {
   readonly epoch: number;
-  readonly primary: number;
+  readonly primary: number | null;
+  /** Where new read-only sessions go. */
   readonly standbys: readonly number[];
-  readonly fallback: number;
+  /** Where they go if there is no standby. */
+  readonly fallback: number | null;
+  /** Where existing read-only sessions may stay. */
   readonly readers: readonly number[];
 }
 
-function summarize({ epoch, primary, standbys, fallback, readers }: RoutingTable): Summary {
+function routesFor(scenario: Scenario): Routes {
+  const { epoch, primary, standbys, fallback, readers } = tableFor(scenario);
   return {
     epoch,
-    primary: primary?.member ?? 0,
+    primary: primary?.member ?? null,
     standbys: standbys.map(({ member }) => member),
-    fallback: fallback?.member ?? 0,
+    fallback: fallback?.member ?? null,
     readers,
   };
 }
 
-const HEALTHY: Summary = { epoch: 4, primary: 1, standbys: [2, 3], fallback: 1, readers: [2, 3] };
-const NO_PRIMARY: Summary = { ...HEALTHY, primary: 0, fallback: 0 };
-const NO_ROUTES: Summary = { ...NO_PRIMARY, epoch: 0, standbys: [] };
+const HEALTHY: Routes = { epoch: EPOCH, primary: 1, standbys: [2, 3], fallback: 1, readers: [2, 3] };
+const NO_PRIMARY: Routes = { ...HEALTHY, primary: null, fallback: null };
+const NO_ROUTES: Routes = { ...NO_PRIMARY, epoch: 0, standbys: [] };
 
-const PHASES: readonly (readonly [when: string, phase: ClusterPhase, expected: Summary])[] = [
-  ["the cluster has not been bootstrapped", { kind: "unformed" }, { ...NO_ROUTES, readers: [1, 2, 3] }],
-  ["the epoch is open", openPhase(4), HEALTHY],
-  [
-    "a switchover is being prepared",
-    { kind: "open", epoch: 4, switchover: { number: 1, target: 2 } },
-    HEALTHY,
-  ],
-  ["a change of primary has begun", sealingPhase(5), { ...NO_ROUTES, readers: [1, 2, 3] }],
-  ["the new primary is chosen but not yet accepting connections", { kind: "granted", epoch: 4 }, NO_ROUTES],
+const UNFORMED: ClusterPhase = { kind: "unformed" };
+const PREPARING_SWITCHOVER: ClusterPhase = { kind: "open", epoch: EPOCH, switchover: { number: 1, target: 2 } };
+const SEALING = sealingPhase(EPOCH + 1);
+const GRANTED: ClusterPhase = { kind: "granted", epoch: EPOCH };
+
+Deno.test("computeRoutingTable() routes to all servers of a healthy cluster", () => {
+  assertEquals(routesFor({}), HEALTHY);
+});
+
+Deno.test("computeRoutingTable() keeps the routes while a switchover is being prepared", () => {
+  assertEquals(routesFor({ phase: PREPARING_SWITCHOVER }), HEALTHY);
+});
+
+Deno.test("computeRoutingTable() has no routes before the cluster is bootstrapped", () => {
+  assertEquals(routesFor({ phase: UNFORMED }), { ...NO_ROUTES, readers: [1, 2, 3] });
+});
+
+Deno.test("computeRoutingTable() keeps only existing readers once a change of primary has begun", () => {
+  assertEquals(routesFor({ phase: SEALING }), { ...NO_ROUTES, readers: [1, 2, 3] });
+});
+
+Deno.test("computeRoutingTable() has no routes while the chosen primary is being promoted", () => {
+  assertEquals(routesFor({ phase: GRANTED }), NO_ROUTES);
+});
+
+Deno.test("computeRoutingTable() gives a reason only in the phases without a primary", () => {
+  for (const phase of [UNFORMED, SEALING, GRANTED]) assertNotEquals(tableFor({ phase }).why, "", phase.kind);
+  for (const phase of [openPhase(EPOCH), PREPARING_SWITCHOVER]) assertEquals(tableFor({ phase }).why, "");
+});
+
+Deno.test("computeRoutingTable() leaves out a primary that is not accepting connections yet", () => {
+  const isAccepting = false;
+  const reports = { 1: routedPrimaryReport(1, EPOCH, isAccepting), 2: standby(2) };
+
+  assertEquals(routesFor({ reports }), { ...NO_PRIMARY, standbys: [2] });
+});
+
+Deno.test("computeRoutingTable() leaves out a primary whose report is from an older epoch", () => {
+  const reports = { 1: routedPrimaryReport(1, EPOCH - 1), 2: standby(2) };
+
+  assertEquals(routesFor({ reports }), { ...NO_PRIMARY, standbys: [2] });
+});
+
+Deno.test("computeRoutingTable() leaves out a primary that is no longer a member", () => {
+  assertEquals(routesFor({ members: [routedMember(2), routedMember(3)] }), NO_ROUTES);
+});
+
+Deno.test("computeRoutingTable() leaves out nodes that have not reported", () => {
+  assertEquals(routesFor({ reports: {} }), { ...NO_PRIMARY, standbys: [] });
+});
+
+Deno.test("computeRoutingTable() ignores a node that claims to be the primary without having been chosen", () => {
+  const reports = { 2: routedPrimaryReport(2, EPOCH) };
+
+  assertEquals(routesFor({ reports }), { ...NO_PRIMARY, standbys: [] });
+});
+
+Deno.test("computeRoutingTable() keeps a standby that lags by exactly the limit", () => {
+  const reports = { ...HEALTHY_REPORTS, 2: standby(2, { replayLsn: PRIMARY_LSN - MAX_LAG_BYTES }) };
+
+  assertEquals(routesFor({ reports }), HEALTHY);
+});
+
+const UNUSABLE_STANDBYS: { flaw: string; report: Observation }[] = [
+  { flaw: "lags by more than the limit", report: standby(2, { replayLsn: PRIMARY_LSN - MAX_LAG_BYTES - 1 }) },
+  { flaw: "follows an older epoch", report: routedStandbyReport(2, EPOCH - 1) },
+  { flaw: "does not stream", report: standby(2, { state: "running" }) },
+  { flaw: "rejects connections", report: standby(2, { isClosed: true }) },
+  { flaw: "refuses logins", report: standby(2, { loginsRefused: "It is frozen" }) },
+  { flaw: "has stopped reporting", report: { ...standby(2), agent: "silent" } },
 ];
 
-for (const [when, phase, expected] of PHASES) {
-  Deno.test(`computeRoutingTable() routes by the cluster's phase when ${when}`, () => {
-    const routes = computeRoutingTable(routedState(phase, GRANT), ALL_HEALTHY, RULES);
-
-    assertEquals(summarize(routes), expected);
-    assertEquals(routes.why === "", routes.primary !== null);
+for (const { flaw, report } of UNUSABLE_STANDBYS) {
+  Deno.test(`computeRoutingTable() leaves out a standby that ${flaw}`, () => {
+    assertEquals(routesFor({ reports: { ...HEALTHY_REPORTS, 2: report } }), { ...HEALTHY, standbys: [3] });
   });
 }
 
-const REPORTS: readonly (readonly [when: string, reports: Observations, expected: Summary])[] = [
-  [
-    "the primary is not accepting connections yet",
-    reportsByMember([1, routedPrimaryReport(1, 4, false)], [2, STANDBY_2]),
-    { ...NO_PRIMARY, standbys: [2] },
-  ],
-  [
-    "the primary's last report is from an older epoch",
-    reportsByMember([1, routedPrimaryReport(1, 3)], [2, STANDBY_2]),
-    { ...NO_PRIMARY, standbys: [2] },
-  ],
-  ["no node has reported", reportsByMember(), { ...NO_PRIMARY, standbys: [] }],
-  [
-    "a node without the grant claims to be the primary",
-    reportsByMember([2, routedPrimaryReport(2, 4)]),
-    { ...NO_PRIMARY, standbys: [] },
-  ],
-  [
-    "one standby lags by more than the limit, and another by exactly the limit",
-    reportsByMember([1, PRIMARY], [2, routedStandbyReport(2, 4, { replayLsn: 899 })], [
-      3,
-      routedStandbyReport(3, 4, { replayLsn: 900 }),
-    ]),
-    { ...HEALTHY, standbys: [3] },
-  ],
-  [
-    "a standby follows another epoch, and another does not stream",
-    reportsByMember([1, PRIMARY], [2, routedStandbyReport(2, 3)], [
-      3,
-      routedStandbyReport(3, 4, { state: "running" }),
-    ]),
-    { ...HEALTHY, standbys: [] },
-  ],
-  [
-    "a standby streams but rejects connections",
-    reportsByMember([1, PRIMARY], [2, routedStandbyReport(2, 4, { isClosed: true })], [3, STANDBY_3]),
-    { ...HEALTHY, standbys: [3] },
-  ],
-  [
-    "a standby streams, and no client can log in there",
-    reportsByMember([1, PRIMARY], [2, routedStandbyReport(2, 4, { loginsRefused: "It is frozen" })], [3, STANDBY_3]),
-    { ...HEALTHY, standbys: [3] },
-  ],
-  [
-    "a standby's agent is unreachable",
-    reportsByMember([1, PRIMARY], [2, { ...routedStandbyReport(2, 4), agent: "silent" }], [3, STANDBY_3]),
-    { ...HEALTHY, standbys: [3] },
-  ],
-];
+Deno.test("computeRoutingTable() leaves out standbys with the tag noloadbalance", () => {
+  const tags = { ...NO_TAGS, noloadbalance: true };
+  const members = [routedMember(1), routedMember(2, { tags }), routedMember(3, { tags })];
 
-for (const [when, observations, expected] of REPORTS) {
-  Deno.test(`computeRoutingTable() leaves out unusable servers when ${when}`, () => {
-    const routes = computeRoutingTable(routedState(openPhase(4), GRANT), observations, RULES);
-    assertEquals(summarize(routes), expected);
-  });
-}
-
-Deno.test("computeRoutingTable() honors noloadbalance and a disabled read-only fallback", () => {
-  const members = [1, 2, 3].map((id) => routedMember(id, { tags: { ...NO_TAGS, noloadbalance: id !== 1 } }));
-  const state = routedState(openPhase(4), GRANT, members);
-  assertEquals(summarize(computeRoutingTable(state, ALL_HEALTHY, RULES)), { ...HEALTHY, standbys: [] });
-
-  const rules = { ...RULES, readOnlyFallback: false };
-  assertEquals(computeRoutingTable(state, ALL_HEALTHY, rules).fallback, null);
+  assertEquals(routesFor({ members }), { ...HEALTHY, standbys: [] });
 });
 
-Deno.test("a node's router reads in its own zone and site, and a standalone router in the primary's whole site", () => {
-  const locations = [{ zone: "a" }, { zone: "a" }, { zone: "b" }, { site: "far" }];
-  const state = routedState(openPhase(4), GRANT, locations.map((location, index) => routedMember(index + 1, location)));
-  const reports = new Map([...ALL_HEALTHY, ...reportsByMember([4, routedStandbyReport(4, 4)])]);
-  const readersNear = (near: number | undefined): number[] =>
-    computeRoutingTable(state, reports, { ...RULES, near }).standbys.map(({ member }) => member);
-
-  assertEquals(readersNear(1), [2]);
-  assertEquals(readersNear(4), [4]);
-  assertEquals(readersNear(undefined), [2, 3]);
-});
-
-Deno.test("computeRoutingTable() routes no reader to a member that is in maintenance or leaving", () => {
+Deno.test("computeRoutingTable() leaves out standbys that are in maintenance or leaving", () => {
   const members = [routedMember(1), routedMember(2, { maintenance: true }), routedMember(3, { leaving: true })];
-  const state = routedState(openPhase(4), GRANT, members);
-  const expected = { ...HEALTHY, standbys: [] };
 
-  assertEquals(summarize(computeRoutingTable(state, ALL_HEALTHY, RULES)), expected);
+  assertEquals(routesFor({ members }), { ...HEALTHY, standbys: [] });
 });
 
-Deno.test("computeRoutingTable() routes nobody to a primary that is no longer a member", () => {
-  const state = routedState(openPhase(4), GRANT, [routedMember(2), routedMember(3)]);
-  assertEquals(summarize(computeRoutingTable(state, ALL_HEALTHY, RULES)), NO_ROUTES);
+Deno.test("computeRoutingTable() has no fallback for readers if that is disabled", () => {
+  assertEquals(routesFor({ reports: { 1: PRIMARY }, settings: { readOnlyFallback: false } }).fallback, null);
 });
 
-Deno.test("R36: a standalone router gets the same table, although JSON has no infinity", () => {
-  const table = computeRoutingTable(routedState(openPhase(4), GRANT), ALL_HEALTHY, RULES);
+/** The standbys for a router on the node `near`, in a cluster that is spread over zones and sites. */
+function standbysNear(near: number | undefined): readonly number[] {
+  const members = [
+    routedMember(1, { zone: "a" }),
+    routedMember(2, { zone: "a" }),
+    routedMember(3, { zone: "b" }),
+    routedMember(4, { site: "far" }),
+  ];
+  return routesFor({ members, reports: { ...HEALTHY_REPORTS, 4: standby(4) }, settings: { near } }).standbys;
+}
+
+Deno.test("a router on a node prefers the standbys that are nearest to that node", () => {
+  assertEquals(standbysNear(1), [2]);
+  assertEquals(standbysNear(4), [4]);
+});
+
+Deno.test("a router without a node uses all standbys in the primary's site", () => {
+  assertEquals(standbysNear(undefined), [2, 3]);
+});
+
+Deno.test("a routing table survives JSON, in which it is sent to routers without a node (R36)", () => {
+  const table = tableFor({});
+
   assertEquals(JSON.parse(JSON.stringify(table)), table);
 });
 
-const LAGGING = routedStandbyReport(2, 4, { replayLsn: 0 });
+// Readers are evicted from an `ineligible` standby, so a standby is listed only if they have somewhere else to go.
 
-for (
-  const [when, observations, readOnlyFallback, expected] of [
-    ["all standbys stream", ALL_HEALTHY, true, []],
-    ["one lags", new Map(ALL_HEALTHY).set(2, LAGGING), false, [2]],
-    ["only the primary is usable", reportsByMember([1, PRIMARY], [2, LAGGING]), true, [2, 3]],
-    ["readers may not use the primary", reportsByMember([1, PRIMARY], [2, LAGGING]), false, []],
-    ["the primary is unreachable too", reportsByMember([1, { ...PRIMARY, agent: "silent" }], [2, LAGGING]), true, []],
-  ] as const
-) {
-  Deno.test(`computeRoutingTable() evicts the readers of ${expected.length} standbys when ${when}`, () => {
-    const { ineligible } = computeRoutingTable(routedState(openPhase(4), GRANT), observations, {
-      ...RULES,
-      readOnlyFallback,
-    });
-    assertEquals(ineligible, expected);
-  });
-}
+Deno.test("no standby is ineligible in a healthy cluster", () => {
+  assertEquals(tableFor({}).ineligible, []);
+});
+
+Deno.test("a lagging standby is ineligible if another standby is usable", () => {
+  const table = tableFor({ reports: { ...HEALTHY_REPORTS, 2: LAGGING }, settings: { readOnlyFallback: false } });
+
+  assertEquals(table.ineligible, [2]);
+});
+
+Deno.test("all unusable standbys are ineligible if readers can fall back to the primary", () => {
+  const table = tableFor({ reports: { 1: PRIMARY, 2: LAGGING } });
+
+  assertEquals(table.ineligible, [2, 3]);
+});
+
+Deno.test("unusable standbys keep their readers if the fallback is disabled", () => {
+  const table = tableFor({ reports: { 1: PRIMARY, 2: LAGGING }, settings: { readOnlyFallback: false } });
+
+  assertEquals(table.ineligible, []);
+});
+
+Deno.test("unusable standbys keep their readers if the primary has stopped reporting", () => {
+  const table = tableFor({ reports: { 1: { ...PRIMARY, agent: "silent" }, 2: LAGGING } });
+
+  assertEquals(table.ineligible, []);
+});

@@ -1,22 +1,33 @@
+// A planned stop of PostgreSQL waits until every router has held (paused) its sessions. A router reports the stop that
+// it knows of, and its stage: waiting (for long transactions), quiet (ready to hold), holding, and finally held.
 import { assertEquals } from "@std/assert";
 import { isDelayingStop } from "./stop_progress.ts";
 
 const STOP_ID = "a";
+/** The stop while the routers may not hold their sessions yet, and once they may. */
+const BEFORE_HOLD = { id: STOP_ID, members: [1], isPrepared: true, mayHold: false };
+const DURING_HOLD = { ...BEFORE_HOLD, mayHold: true };
 
-/** `stop` and `stage` are what the router reports. `mayHold` is whether the leader lets it pause sessions yet. */
-const CASES = [
-  { what: "waits for a long transaction", stop: STOP_ID, stage: "waiting", mayHold: false, isDelaying: true },
-  { what: "is quiet while others are not", stop: STOP_ID, stage: "quiet", mayHold: false, isDelaying: false },
-  { what: "has not begun to pause its sessions", stop: STOP_ID, stage: "quiet", mayHold: true, isDelaying: true },
-  { what: "is still pausing its sessions", stop: STOP_ID, stage: "holding", mayHold: true, isDelaying: true },
-  { what: "has paused its sessions", stop: STOP_ID, stage: "held", mayHold: true, isDelaying: false },
-  { what: "does not know of the stop", stop: null, stage: "held", mayHold: false, isDelaying: true },
-] as const;
+Deno.test("isDelayingStop() is true for a router that waits for a long transaction", () => {
+  assertEquals(isDelayingStop({ stop: STOP_ID, stage: "waiting" }, BEFORE_HOLD), true);
+});
 
-for (const { what, stop, stage, mayHold, isDelaying } of CASES) {
-  Deno.test(`a router that ${what} ${isDelaying ? "delays" : "does not delay"} a planned stop`, () => {
-    const plannedStop = { id: STOP_ID, members: [1], isPrepared: true, mayHold };
+Deno.test("isDelayingStop() is false for a quiet router that may not hold yet", () => {
+  assertEquals(isDelayingStop({ stop: STOP_ID, stage: "quiet" }, BEFORE_HOLD), false);
+});
 
-    assertEquals(isDelayingStop({ stop, stage }, plannedStop), isDelaying);
-  });
-}
+Deno.test("isDelayingStop() is true for a quiet router that should be holding", () => {
+  assertEquals(isDelayingStop({ stop: STOP_ID, stage: "quiet" }, DURING_HOLD), true);
+});
+
+Deno.test("isDelayingStop() is true for a router that has not held all its sessions yet", () => {
+  assertEquals(isDelayingStop({ stop: STOP_ID, stage: "holding" }, DURING_HOLD), true);
+});
+
+Deno.test("isDelayingStop() is false for a router that has held its sessions", () => {
+  assertEquals(isDelayingStop({ stop: STOP_ID, stage: "held" }, DURING_HOLD), false);
+});
+
+Deno.test("isDelayingStop() is true for a router that does not know of the stop", () => {
+  assertEquals(isDelayingStop({ stop: null, stage: "held" }, BEFORE_HOLD), true);
+});

@@ -1,4 +1,6 @@
-// Tests the router's OpenSSL binding with real handshakes over loopback sockets.
+// Tests the router's OpenSSL binding with real handshakes over loopback sockets. The sockets never block: a handshake
+// is a generator, and each `next()` does one step of it. A Poller is one thread's set of sockets, with its TLS
+// settings.
 import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { present, writeAll } from "../../../../base/mod.ts";
 import { bytesOfRawText, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
@@ -16,7 +18,28 @@ function test(name: string, fn: () => Promise<void>): void {
   Deno.test({ name, fn, sanitizeResources: false });
 }
 
-/** Connects the router's two TLS roles to each other, each with its `ssl_groups`. Returns the ClientHello. */
+/** Waits until one of the poller's sockets has called `onEvent`. */
+function createEventWaiter(libc: Libc, poller: Poller): { onEvent(): void; waitForEvent(): void } {
+  let hasEvent = false;
+  return {
+    onEvent: () => {
+      hasEvent = true;
+    },
+    waitForEvent: () => {
+      const deadlineMs = libc.nowMs() + TIMEOUT_MS;
+      hasEvent = false;
+      while (!hasEvent) {
+        assert(libc.nowMs() < deadlineMs, "no event");
+        poller.wait(TIMEOUT_MS, () => {});
+      }
+    },
+  };
+}
+
+/**
+ * Connects the router's TLS client to its TLS server, each with its `ssl_groups`. Returns the ClientHello, and rejects
+ * if the handshake fails.
+ */
 function handshake(groups: { client?: string; server?: string }): Promise<RawText> {
   return withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
@@ -30,25 +53,21 @@ function handshake(groups: { client?: string; server?: string }): Promise<RawTex
     };
     const closeLater = (socket: Socket): Socket => stack.adopt(socket, () => socket.poller.remove(socket));
 
+    // Connect over TCP.
     const poller = openPoller(groups.server);
-    let events = 0;
-    const count = (): void => void events++;
-    const awaitEvent = (): void => {
-      const deadlineMs = libc.nowMs() + TIMEOUT_MS;
-      for (events = 0; events === 0; poller.wait(TIMEOUT_MS, () => {})) assert(libc.nowMs() < deadlineMs, "no event");
-    };
-
-    const listener = closeLater(poller.add(poller.tcp.listen({ host: HOST, port: 0 }), POLL_EVENT.readable, count));
+    const { onEvent, waitForEvent } = createEventWaiter(libc, poller);
+    const listener = closeLater(poller.add(poller.tcp.listen({ host: HOST, port: 0 }), POLL_EVENT.readable, onEvent));
     const address = present(poller.tcp.localAddress(listener.fd), "its address");
     const client = closeLater(present(openPoller(groups.client).connect(address, () => {}), "a socket"));
-    awaitEvent();
+    waitForEvent();
     const accepted = poller.tcp.accept(listener.fd);
     assert(typeof accepted === "object");
-    const server = closeLater(poller.add(accepted.fd, POLL_EVENT.readable, count));
+    const server = closeLater(poller.add(accepted.fd, POLL_EVENT.readable, onEvent));
 
+    // Capture the ClientHello, and then let both sides take turns.
     const connecting = client.connectTls(HOST);
     connecting.next();
-    awaitEvent();
+    waitForEvent();
     const clientHello = rawTextOf(poller.buffer, 0, server.receive());
     const accepting = server.acceptTls(bytesOfRawText(clientHello));
     while (!accepting.next().done) connecting.next();
@@ -57,16 +76,22 @@ function handshake(groups: { client?: string; server?: string }): Promise<RawTex
 }
 
 test("the router's first key share is prime256v1, which every PostgreSQL accepts by default", async () => {
+  const clientHello = await handshake({});
+
   // Group 23, with an uncompressed point of 65 bytes.
-  assertStringIncludes(await handshake({}), "\x00\x17\x00\x41\x04");
+  assertStringIncludes(clientHello, "\x00\x17\x00\x41\x04");
 });
 
 test("the router connects to a server that requires another curve", async () => {
   await handshake({ server: "secp384r1" });
 });
 
-test("without ssl_groups the router accepts the same curves as PostgreSQL", async () => {
-  for (const client of ["X25519", "prime256v1"]) await handshake({ client });
+test("without ssl_groups the router accepts PostgreSQL's default curves", async () => {
+  await handshake({ client: "X25519" });
+  await handshake({ client: "prime256v1" });
+});
+
+test("without ssl_groups the router rejects another curve", async () => {
   await assertRejects(() => handshake({ client: "secp384r1" }), Error, "TLS error");
 });
 
@@ -98,23 +123,27 @@ test("a read returns after each KeyUpdate, so that a stream of them cannot block
     await waitFor("the handshake is complete", () => accepting.next().done === true);
     await connecting;
 
-    const count = 10;
-    await writeAll(conn, Uint8Array.of(...client.keyUpdates(count), ...client.data("a")));
-    for (let read = 0; read < count; read++) assertEquals(server.receive(), WOULD_BLOCK);
-    await waitFor("the data follows", () => server.receive() === 1);
+    const updateCount = 10;
+    await writeAll(conn, Uint8Array.of(...client.keyUpdates(updateCount), ...client.data("a")));
+
+    for (let read = 0; read < updateCount; read++) assertEquals(server.receive(), WOULD_BLOCK);
+    await waitFor("the data follows", () => server.receive() === "a".length);
   }));
+
+/** A TLS handshake record that begins a ClientHello, and announces that it has 128 KB. */
+const START_OF_HUGE_HELLO = "\x16\x03\x01\x00\x06\x01\x02\x00\x00\x03\x03";
+/** A TLS handshake record that carries a single byte. */
+const TINY_RECORD = "\x16\x03\x01\x00\x01a";
 
 test("a handshake step returns before it has read a ClientHello that comes in thousands of records", () =>
   withConnection(async (conn, server) => {
-    // Each handshake record carries a single byte.
-    const records = bytesOfRawText("\x16\x03\x01\x00\x01a".repeat(4000));
+    const records = bytesOfRawText(TINY_RECORD.repeat(4000));
     await writeAll(conn, records);
+    const accepting = server.acceptTls(bytesOfRawText(START_OF_HUGE_HELLO));
 
-    // The first record announces a message of 128 KB.
-    const accepting = server.acceptTls(bytesOfRawText("\x16\x03\x01\x00\x06\x01\x02\x00\x00\x03\x03"));
     accepting.next();
-    const tls = present(server.tls, "its TLS");
-    assert(tls.bytesReceived() < records.length / 10);
 
+    const tls = present(server.tls, "its TLS");
+    assert(tls.bytesReceived() < records.length / 10, "the first step reads only a small part");
     await waitFor("later steps read the rest", () => !accepting.next().done && tls.bytesReceived() === records.length);
   }));

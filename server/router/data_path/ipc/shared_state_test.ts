@@ -1,160 +1,261 @@
-// Tests the memory that the router's threads ("loops") share. A second `SharedState` on the same memory stands for
-// another thread.
-import { assert, assertEquals, assertNotEquals } from "@std/assert";
+// Tests the memory that the router's threads share. Each thread runs one event loop, numbered from 0, and gets new
+// clients through a handover queue. A second `SharedState` on the same memory stands for another thread. Limits per
+// client address are counted in slots, to which the addresses are hashed.
+import { assertEquals, assertGreater, assertNotEquals } from "@std/assert";
 import type { HostPort } from "../../../../base/mod.ts";
 import { MAX_ADDRESS_CANCELS_PER_S, MAX_UNKNOWN_CANCELS_PER_S } from "./address_quotas.ts";
 import { SharedState } from "./shared_state.ts";
 
 const FROM: HostPort = { host: "10.0.0.9", port: 4321 };
+const QUEUE_CAPACITY = 64;
+const CANCEL_KEY = { pid: 7, key: "00ff" };
 
-Deno.test("assignClient() picks the first of the loops with the fewest clients", () => {
+function createTwoThreads(shared = new SharedState()): { shared: SharedState; other: SharedState } {
+  return { shared, other: new SharedState(shared.memory) };
+}
+
+function stateWithLoops(count: number): SharedState {
   const shared = new SharedState();
-  for (const wakeFd of [11, 12, 13]) shared.addLoop(wakeFd);
-  const assigned = Array.from({ length: 7 }, () => shared.assignClient());
-  assertEquals(assigned, [0, 1, 2, 0, 1, 2, 0]);
+  for (let wakeFd = 11; wakeFd < 11 + count; wakeFd++) shared.addLoop(wakeFd);
+  return shared;
+}
 
-  shared.releaseClient(1);
-  shared.releaseClient(1);
-  assertEquals([shared.assignClient(), shared.assignClient(), shared.assignClient()], [1, 1, 1]);
-  assertEquals(shared.clients(), [3, 3, 2]);
-});
-
-Deno.test("a loop that one thread adds is visible to the others", () => {
-  const shared = new SharedState();
-  shared.addLoop(11);
-  const other = new SharedState(shared.memory);
-  other.addLoop(12);
-
-  assertEquals(shared.loops(), 2);
-  assertEquals([shared.wakeFd(0), shared.wakeFd(1)], [11, 12]);
-});
-
-Deno.test("claimSession() enforces one limit across threads, and reuses a released slot", () => {
-  const shared = new SharedState();
-  const other = new SharedState(shared.memory);
-  const limit = 2;
-
-  const claims = [shared, other, shared, other].map((thread) => thread.claimSession(limit));
-  assertEquals(claims, [true, true, false, false]);
-
-  other.releaseSession();
-  assertEquals([shared.claimSession(limit), shared.claimSession(limit)], [true, false]);
-});
-
-Deno.test("take() returns a loop's clients unchanged, in the order of their handover", () => {
-  const shared = new SharedState();
-  const other = new SharedState(shared.memory);
-  const clients = [
-    { fd: 5, portKind: "read_write", from: FROM },
-    { fd: 2 ** 31 - 1, portKind: "read_only", from: { host: "2001:db8:0:0:0:0:0:1", port: 65_535 } },
-  ] as const;
-
-  for (const client of clients) shared.hand(1, client);
-
-  assertEquals(other.take(0), null);
-  assertEquals([other.take(1), other.take(1), other.take(1)], [...clients, null]);
-});
-
-Deno.test("assignClient() skips a loop whose handover queue is full, until it is emptied", () => {
-  const shared = new SharedState();
-  for (const wakeFd of [11, 12]) shared.addLoop(wakeFd);
-  const client = { portKind: "read_write", from: FROM } as const;
-  for (let round = 0; round < 5; round++) {
-    let handed = 0;
-    // Loop 1 takes no client from its queue. Once that is full, loop 0 gets them all and pulls ahead.
-    while (handed < 1000) {
-      const loop = shared.assignClient();
-      if (loop === 0) {
-        if (shared.clients()[0] === shared.clients()[1]) continue;
-        if ((shared.clients()[0] ?? 0) > (shared.clients()[1] ?? 0) + 1) break;
-      } else shared.hand(1, { fd: handed++, ...client });
-    }
-
-    const queueCapacity = 64;
-    assertEquals(handed, queueCapacity);
-    for (let index = 0; index < handed; index++) assertEquals(shared.take(1)?.fd, index);
-    assertEquals(shared.take(1), null);
-
-    while ((shared.clients()[0] ?? 0) > 0) shared.releaseClient(0);
-    while ((shared.clients()[1] ?? 0) > 0) shared.releaseClient(1);
-  }
-});
-
-Deno.test("nextRoundRobin() advances one counter for all threads", () => {
-  const shared = new SharedState();
-  const other = new SharedState(shared.memory);
-
-  const picks = [shared, other, shared, other].map((thread) => thread.nextRoundRobin(3));
-
-  assertEquals(picks, [0, 1, 2, 0]);
-});
-
-Deno.test("slotOf() gives each IPv4 address and each IPv6 /64 the same quota slot in all threads", () => {
-  const shared = new SharedState();
-  const other = new SharedState(shared.memory);
-  assertEquals(shared.quotas.slotOf("10.0.0.1"), other.quotas.slotOf("10.0.0.1"));
-  assertEquals(shared.quotas.slotOf("2001:db8::1"), shared.quotas.slotOf("2001:db8:0:0:7:8:9:a"));
-
-  const hosts = Array.from({ length: 200 }, (_, index) => `10.0.0.${index}`);
-  const slots = new Set(hosts.map((host) => shared.quotas.slotOf(host)));
-  assert(slots.size > 150, `${slots.size} slots for 200 addresses`);
-  assertNotEquals(shared.quotas.slotOf("2001:db8::1"), shared.quotas.slotOf("2001:db8:0:1::1"));
-});
-
-Deno.test("claim() grants an address at most half of the remaining capacity", () => {
-  const shared = new SharedState();
-  const other = new SharedState(shared.memory);
-  const capacity = 4;
-  /** Makes three claims for the address in `slot`, from alternating threads. */
-  const claims = (slot: number): boolean[] =>
-    [shared, other, shared].map((thread) => thread.quotas.claim("logins", slot, capacity));
-
-  assertEquals(claims(1), [true, true, false]);
-  assertEquals(claims(2), [true, false, false]);
-  assertEquals(claims(3), [true, false, false]);
-  assertEquals(claims(4), [false, false, false]);
-
-  shared.quotas.release("logins", 2);
-  assertEquals(claims(4), [true, false, false]);
-  assert(shared.quotas.claim("waiting", 1, capacity), "each kind of quota is counted separately");
-});
-
-Deno.test("claimCancel() limits the cancel requests per second, for each address and in total", () => {
-  const addresses = new SharedState();
-  const grantedCancels = (slot: number, nowMs: number): number =>
-    Array.from({ length: 1000 }, () => addresses.quotas.claimCancel(slot, nowMs)).filter((isGranted) => isGranted)
-      .length;
-  assertEquals(grantedCancels(1, 5000), MAX_ADDRESS_CANCELS_PER_S);
-
-  // Within the same second, five other addresses share the rest of the total.
-  const others = [2, 3, 4, 5, 6].map((slot) => grantedCancels(slot, 5999));
-  const left = MAX_UNKNOWN_CANCELS_PER_S - MAX_ADDRESS_CANCELS_PER_S;
-  assertEquals(others.reduce((sum, count) => sum + count, 0), left);
-  assertEquals(grantedCancels(1, 6000), MAX_ADDRESS_CANCELS_PER_S);
-});
-
+/** A state with a fixed secret for hashing cancel keys. */
 function stateWithSecret(byte: number): SharedState {
   return new SharedState({ ...new SharedState().memory, keySecret: Uint8Array.of(byte) });
 }
 
-Deno.test("the slot of a cancel key depends on a secret that is random for each router", () => {
-  const slotOfKey = (state: SharedState): number => {
-    state.cancelKeys.add({ pid: 7, key: "00ff" });
-    return state.memory.keys.indexOf(1);
-  };
+/** Assigns new clients, and returns the loop that each has got. */
+function assignClients(shared: SharedState, count: number): number[] {
+  return Array.from({ length: count }, () => shared.assignClient());
+}
 
-  assertNotEquals(slotOfKey(stateWithSecret(1)), slotOfKey(stateWithSecret(2)));
+Deno.test("assignClient() picks the first of equally busy loops", () => {
+  const loops = assignClients(stateWithLoops(3), 7);
+
+  assertEquals(loops, [0, 1, 2, 0, 1, 2, 0]);
+});
+
+Deno.test("assignClient() picks the loop with the fewest clients", () => {
+  const shared = stateWithLoops(3);
+  assignClients(shared, 7);
+  shared.releaseClient(1);
+  shared.releaseClient(1);
+  assertEquals(shared.clients(), [3, 0, 2]);
+
+  const loops = assignClients(shared, 3);
+
+  assertEquals(loops, [1, 1, 1]);
+  assertEquals(shared.clients(), [3, 3, 2]);
+});
+
+Deno.test("assignClient() skips a loop whose handover queue is full, until it is emptied", () => {
+  const shared = stateWithLoops(2);
+  const stalledLoop = 1;
+
+  // Several rounds make the queue's ring buffer wrap around.
+  for (let round = 0; round < 5; round++) {
+    // An even share would be twice what the queue holds.
+    const handedFds: number[] = [];
+    for (let fd = 0; fd < 4 * QUEUE_CAPACITY; fd++) {
+      if (shared.assignClient() !== stalledLoop) continue;
+      shared.hand(stalledLoop, { fd, portKind: "read_write", from: FROM });
+      handedFds.push(fd);
+    }
+    assertEquals(handedFds.length, QUEUE_CAPACITY);
+
+    for (const fd of handedFds) assertEquals(shared.take(stalledLoop)?.fd, fd);
+    assertEquals(shared.take(stalledLoop), null);
+    releaseAllClients(shared);
+  }
+});
+
+function releaseAllClients(shared: SharedState): void {
+  for (const [loop, count] of shared.clients().entries()) {
+    for (let released = 0; released < count; released++) shared.releaseClient(loop);
+  }
+}
+
+Deno.test("a loop that one thread adds is visible to the others", () => {
+  const { shared, other } = createTwoThreads();
+  const firstWakeFd = 11;
+  const secondWakeFd = 12;
+
+  shared.addLoop(firstWakeFd);
+  other.addLoop(secondWakeFd);
+
+  assertEquals(shared.loops(), 2);
+  assertEquals(shared.wakeFd(0), firstWakeFd);
+  assertEquals(shared.wakeFd(1), secondWakeFd);
+});
+
+Deno.test("claimSession() enforces one limit across threads", () => {
+  const { shared, other } = createTwoThreads();
+  const limit = 2;
+
+  const claims = [shared, other, shared, other].map((thread) => thread.claimSession(limit));
+
+  assertEquals(claims, [true, true, false, false]);
+});
+
+Deno.test("releaseSession() makes room for exactly one session, even after refused claims", () => {
+  const { shared, other } = createTwoThreads();
+  const limit = 2;
+  for (const thread of [shared, other, shared, other]) thread.claimSession(limit);
+
+  other.releaseSession();
+
+  assertEquals(shared.claimSession(limit), true);
+  assertEquals(shared.claimSession(limit), false);
+});
+
+Deno.test("take() returns a loop's own clients unchanged, in the order of their handover", () => {
+  const { shared, other } = createTwoThreads();
+  const loop = 1;
+  const ordinary = { fd: 5, portKind: "read_write", from: FROM } as const;
+  const extreme = {
+    fd: 2 ** 31 - 1,
+    portKind: "read_only",
+    from: { host: "2001:db8:0:0:0:0:0:1", port: 65_535 },
+  } as const;
+
+  shared.hand(loop, ordinary);
+  shared.hand(loop, extreme);
+
+  assertEquals(other.take(loop - 1), null);
+  assertEquals(other.take(loop), ordinary);
+  assertEquals(other.take(loop), extreme);
+  assertEquals(other.take(loop), null);
+});
+
+Deno.test("nextRoundRobin() advances one counter for all threads", () => {
+  const { shared, other } = createTwoThreads();
+  const choices = 3;
+
+  const picks = [shared, other, shared, other].map((thread) => thread.nextRoundRobin(choices));
+
+  assertEquals(picks, [0, 1, 2, 0]);
+});
+
+Deno.test("slotOf() gives an address the same slot in all threads", () => {
+  const { shared, other } = createTwoThreads();
+
+  assertEquals(shared.quotas.slotOf("10.0.0.1"), other.quotas.slotOf("10.0.0.1"));
+});
+
+Deno.test("slotOf() treats each IPv6 /64 as one address", () => {
+  const { quotas } = new SharedState();
+
+  assertEquals(quotas.slotOf("2001:db8::1"), quotas.slotOf("2001:db8:0:0:7:8:9:a"));
+  assertNotEquals(quotas.slotOf("2001:db8::1"), quotas.slotOf("2001:db8:0:1::1"));
+});
+
+Deno.test("slotOf() spreads neighboring IPv4 addresses with few collisions", () => {
+  const { quotas } = new SharedState();
+
+  const slots = new Set(Array.from({ length: 200 }, (_, index) => quotas.slotOf(`10.0.0.${index}`)));
+
+  assertGreater(slots.size, 150);
+});
+
+const LOGIN_CAPACITY = 4;
+
+/** Claims three logins for the address in `slot`, from alternating threads, and returns which were granted. */
+function claimThreeLogins(shared: SharedState, { slot }: { slot: number }): boolean[] {
+  const other = new SharedState(shared.memory);
+  return [shared, other, shared].map((thread) => thread.quotas.claim("logins", slot, LOGIN_CAPACITY));
+}
+
+/** A state in which the slots 1 to 3 have used up the logins. */
+function stateWithoutFreeLogins(): SharedState {
+  const shared = new SharedState();
+  for (const slot of [1, 2, 3, 4]) claimThreeLogins(shared, { slot });
+  return shared;
+}
+
+Deno.test("claim() grants an address at most half of the remaining capacity, rounded up", () => {
+  const shared = new SharedState();
+
+  assertEquals(claimThreeLogins(shared, { slot: 1 }), [true, true, false]);
+  assertEquals(claimThreeLogins(shared, { slot: 2 }), [true, false, false]);
+  assertEquals(claimThreeLogins(shared, { slot: 3 }), [true, false, false]);
+  assertEquals(claimThreeLogins(shared, { slot: 4 }), [false, false, false]);
+});
+
+Deno.test("release() makes capacity available to another address", () => {
+  const shared = stateWithoutFreeLogins();
+  const slot = 2;
+
+  shared.quotas.release("logins", slot);
+
+  assertEquals(claimThreeLogins(shared, { slot: 4 }), [true, false, false]);
+});
+
+Deno.test("claim() counts each kind of quota separately", () => {
+  const shared = stateWithoutFreeLogins();
+  const slot = 1;
+
+  assertEquals(shared.quotas.claim("waiting", slot, LOGIN_CAPACITY), true);
+});
+
+/** Claims a flood of cancel requests for one address, and returns how many were granted. */
+function floodWithCancels({ quotas }: SharedState, { slot, nowMs }: { slot: number; nowMs: number }): number {
+  return Array.from({ length: 1000 }, () => quotas.claimCancel(slot, nowMs)).filter(Boolean).length;
+}
+
+Deno.test("claimCancel() limits the cancel requests of one address", () => {
+  const granted = floodWithCancels(new SharedState(), { slot: 1, nowMs: 5000 });
+
+  assertEquals(granted, MAX_ADDRESS_CANCELS_PER_S);
+});
+
+Deno.test("claimCancel() limits the cancel requests of all addresses within a second", () => {
+  const shared = new SharedState();
+
+  let granted = floodWithCancels(shared, { slot: 1, nowMs: 5000 });
+  for (const slot of [2, 3, 4, 5, 6]) granted += floodWithCancels(shared, { slot, nowMs: 5999 });
+
+  assertEquals(granted, MAX_UNKNOWN_CANCELS_PER_S);
+});
+
+Deno.test("claimCancel() resets both limits in the next second", () => {
+  const shared = new SharedState();
+  for (const slot of [1, 2, 3, 4, 5, 6]) floodWithCancels(shared, { slot, nowMs: 5999 });
+
+  const granted = floodWithCancels(shared, { slot: 1, nowMs: 6000 });
+
+  assertEquals(granted, MAX_ADDRESS_CANCELS_PER_S);
+});
+
+Deno.test("each router has its own secret for hashing cancel keys", () => {
   assertNotEquals(new SharedState().memory.keySecret, new SharedState().memory.keySecret);
 });
 
-Deno.test("a cancel key is visible to all threads until it is removed", () => {
-  const shared = stateWithSecret(1);
-  const other = new SharedState(shared.memory);
+Deno.test("the hash of a cancel key depends on the secret", () => {
+  const first = stateWithSecret(1);
+  const second = stateWithSecret(2);
 
-  shared.cancelKeys.add({ pid: 7, key: "00ff" });
-  assertEquals(other.cancelKeys.mayContain({ pid: 7, key: "00ff" }), true);
-  assertEquals(other.cancelKeys.mayContain({ pid: 8, key: "00ff" }), false);
+  first.cancelKeys.add(CANCEL_KEY);
+  second.cancelKeys.add(CANCEL_KEY);
 
-  other.cancelKeys.remove({ pid: 7, key: "00ff" });
-  assertEquals(shared.cancelKeys.mayContain({ pid: 7, key: "00ff" }), false);
+  // `keys` counts the keys that have each hash.
+  assertNotEquals(first.memory.keys.indexOf(1), second.memory.keys.indexOf(1));
+});
+
+Deno.test("a cancel key that one thread adds is visible to the others", () => {
+  const { shared, other } = createTwoThreads(stateWithSecret(1));
+
+  shared.cancelKeys.add(CANCEL_KEY);
+
+  assertEquals(other.cancelKeys.mayContain(CANCEL_KEY), true);
+  assertEquals(other.cancelKeys.mayContain({ ...CANCEL_KEY, pid: 8 }), false);
+});
+
+Deno.test("a cancel key that one thread removes is gone for the others", () => {
+  const { shared, other } = createTwoThreads(stateWithSecret(1));
+  shared.cancelKeys.add(CANCEL_KEY);
+
+  other.cancelKeys.remove(CANCEL_KEY);
+
+  assertEquals(shared.cancelKeys.mayContain(CANCEL_KEY), false);
 });

@@ -1,105 +1,136 @@
-// Before a planned stop, the router inspects each session to see whether it can be moved, and then holds (pauses) the
-// sessions. These tests check the order and the time limits, on stubs of sessions and loops.
+// Before a planned stop of PostgreSQL, the router inspects each session (queries its state) to see whether it can be
+// moved to another server. It then holds (pauses) the sessions between transactions. Only a few inspections run at a
+// time, with separate slots for active sessions, which have had recent traffic, and inactive ones. A loop is a router
+// thread. The real objects own sockets, so the helpers below build stubs with only the fields that are read.
 import { assertEquals } from "@std/assert";
 import type { InspectionRound } from "../state/loop_state.ts";
 import type { Loop, Session } from "../state/session.ts";
 import { inspectQueued, mayInspect } from "./holding.ts";
 import { isAwaited, watchIntervalMs } from "./planned_stop.ts";
 
+/** When the round of inspections, or the hold, began. */
 const START_MS = 60_000;
+const HOLD_TIMEOUT_MS = 2000;
+/** Inspections may outlast the hold timeout by 250 ms for each session, but at most by this much. */
+const MAX_EXTRA_MS = 3000;
+const SLOTS = { active: 8, inactive: 4 };
 
-/** A session under inspection. An active one has recent traffic, a resting one has none. */
-function sessionOf(kind: "active" | "resting", { isHolding = false } = {}): Session {
-  return { stage: "inspecting", lastTrafficMs: kind === "active" ? START_MS : 0, loop: { isHolding } } as Session;
+type Activity = "active" | "inactive";
+
+function createSession(activity: Activity, { isHolding = false } = {}): Session {
+  return { stage: "inspecting", lastTrafficMs: activity === "active" ? START_MS : 0, loop: { isHolding } } as Session;
 }
 
-/** A router thread with `sessions` sessions, `heldMs` after the hold began. */
-function loopAfter(heldMs: number, sessions: number): object {
-  return {
-    nowMs: START_MS + heldMs,
-    sessions: { size: sessions },
-    shared: { loops: () => 1 },
-    settings: { quietTimeoutMs: 3000, holdTimeoutMs: 2000 },
-  };
+/** A round in which `count` sessions of one kind are being inspected, by default enough for either kind's slots. */
+function createBusyRound(activity: Activity, count = SLOTS.active): InspectionRound<Session> {
+  const inspecting = new Set(Array.from({ length: count }, () => createSession(activity)));
+  return { startMs: START_MS, inspecting, queued: new Set() } as InspectionRound<Session>;
 }
 
-for (
-  const [name, next, others, expected] of [
-    ["a resting session queues behind resting ones", sessionOf("resting"), "resting", false],
-    [
-      "a resting session queues behind resting ones during the hold too",
-      sessionOf("resting", { isHolding: true }),
-      "resting",
-      false,
-    ],
-    [
-      "a resting session does not queue behind active ones, which may wait for a lock",
-      sessionOf("resting"),
-      "active",
-      true,
-    ],
-    ["an active session does not queue behind resting ones", sessionOf("active"), "resting", true],
-    ["an active session queues behind active ones before the hold", sessionOf("active"), "active", false],
-    ["an active session does not queue during the hold", sessionOf("active", { isHolding: true }), "active", true],
-  ] as const
-) {
-  Deno.test(`mayInspect(): ${name}`, () => {
-    const inspecting = new Set(Array.from({ length: 8 }, () => sessionOf(others)));
-    assertEquals(mayInspect(next, { startMs: START_MS, inspecting } as InspectionRound<Session>), expected);
-  });
-}
+Deno.test("mayInspect() makes an inactive session wait for inactive ones", () => {
+  assertEquals(mayInspect(createSession("inactive"), createBusyRound("inactive")), false);
+});
 
-// Each row has the session's stage, the number of sessions, the time since the hold began, and whether it still waits.
-for (
-  const [name, stage, sessions, heldMs, expected] of [
-    ["waits for a transaction until hold_timeout", "open", 200, 1999, true],
-    ["stops waiting for a transaction at hold_timeout", "open", 200, 2000, false],
-    ["waits longer for the router's own inspection", "inspecting", 200, 4999, true],
-    ["does not wait for an inspection that hangs", "inspecting", 200, 5000, false],
-    ["does not wait longer for the inspection of only a few sessions", "inspecting", 2, 2500, false],
-  ] as const
-) {
-  Deno.test(`the hold ${name}`, () => {
-    const loop = loopAfter(heldMs, sessions);
-    const session = { stage, loop, isIdle: false, busySinceMs: START_MS, protocol: { login: {} } } as Session;
+Deno.test("mayInspect() makes an inactive session wait during the hold too", () => {
+  assertEquals(mayInspect(createSession("inactive", { isHolding: true }), createBusyRound("inactive")), false);
+});
 
-    assertEquals(isAwaited(session, START_MS), expected);
-  });
-}
+Deno.test("mayInspect() lets an inactive session pass active ones, which may be waiting for a lock", () => {
+  assertEquals(mayInspect(createSession("inactive"), createBusyRound("active")), true);
+});
 
-Deno.test("the reader of a held cursor, which is inspected after each FETCH, does not stretch the hold", () => {
+Deno.test("mayInspect() lets an active session pass inactive ones", () => {
+  assertEquals(mayInspect(createSession("active"), createBusyRound("inactive")), true);
+});
+
+Deno.test("mayInspect() makes an active session wait for active ones before the hold", () => {
+  assertEquals(mayInspect(createSession("active"), createBusyRound("active")), false);
+});
+
+Deno.test("mayInspect() never makes an active session wait during the hold", () => {
+  assertEquals(mayInspect(createSession("active", { isHolding: true }), createBusyRound("active")), true);
+});
+
+Deno.test("inspectQueued() keeps only inactive sessions queued while their slots are taken", () => {
+  const round = createBusyRound("inactive", SLOTS.inactive);
+  const inactive = createSession("inactive");
+  round.queued.add(createSession("active")).add(inactive);
+
+  inspectQueued(round);
+
+  assertEquals([...round.queued], [inactive]);
+});
+
+Deno.test("inspectQueued() takes an inactive session from the queue once a slot is free", () => {
+  const round = createBusyRound("inactive", SLOTS.inactive);
+  round.queued.add(createSession("inactive"));
+
+  round.inspecting.clear();
+  inspectQueued(round);
+
+  assertEquals(round.queued.size, 0);
+});
+
+const IN_TRANSACTION = { stage: "open", isIdle: false, busySinceMs: START_MS, protocol: { login: {} } };
+const LOGGING_IN = { stage: "open", isLoggingIn: true };
+const INSPECTING = { ...IN_TRANSACTION, stage: "inspecting" };
+
+/** Whether a hold that began `heldMs` ago still waits for a session with these fields. */
+function holdWaitsFor(
+  fields: object,
+  { heldMs, sessionCount = 200, hasCursor = false }: { heldMs: number; sessionCount?: number; hasCursor?: boolean },
+): boolean {
   const cursors = new Set<Session>();
-  const loop = { ...loopAfter(2000, 200), round: { cursors } };
-  const session = { stage: "inspecting", loop } as unknown as Session;
-
+  const loop: object = {
+    nowMs: START_MS + heldMs,
+    sessions: { size: sessionCount },
+    shared: { loops: () => 1 },
+    settings: { quietTimeoutMs: 3000, holdTimeoutMs: HOLD_TIMEOUT_MS },
+    round: hasCursor ? { cursors } : null,
+  };
+  const session = { ...fields, loop } as Session;
   cursors.add(session);
+  return isAwaited(session, START_MS);
+}
 
-  assertEquals(isAwaited(session, START_MS), false);
+Deno.test("the hold waits for a transaction until the hold timeout", () => {
+  assertEquals(holdWaitsFor(IN_TRANSACTION, { heldMs: HOLD_TIMEOUT_MS - 1 }), true);
+  assertEquals(holdWaitsFor(IN_TRANSACTION, { heldMs: HOLD_TIMEOUT_MS }), false);
 });
 
-Deno.test("the hold waits for a login until hold_timeout", () => {
-  const isAwaitedAfter = (heldMs: number): boolean =>
-    isAwaited({ stage: "open", isLoggingIn: true, loop: loopAfter(heldMs, 1) } as Session, START_MS);
-  assertEquals([1999, 2000].map(isAwaitedAfter), [true, false]);
+Deno.test("the hold waits for a login until the hold timeout", () => {
+  assertEquals(holdWaitsFor(LOGGING_IN, { heldMs: HOLD_TIMEOUT_MS - 1 }), true);
+  assertEquals(holdWaitsFor(LOGGING_IN, { heldMs: HOLD_TIMEOUT_MS }), false);
 });
 
-Deno.test("a queued session leaves the queue when a slot is free, or when it has become active", () => {
-  const waiting = sessionOf("resting");
-  const inspecting = new Set(Array.from({ length: 4 }, () => sessionOf("resting")));
-  const queued = new Set([sessionOf("active"), waiting]);
-  const round = { startMs: START_MS, inspecting, queued } as InspectionRound<Session>;
-
-  inspectQueued(round);
-  assertEquals([...queued], [waiting]);
-
-  inspecting.clear();
-  inspectQueued(round);
-  assertEquals(queued.size, 0);
+Deno.test("the hold gives the router's own inspection limited extra time", () => {
+  assertEquals(holdWaitsFor(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + MAX_EXTRA_MS - 1 }), true);
+  assertEquals(holdWaitsFor(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + MAX_EXTRA_MS }), false);
 });
 
-Deno.test("parked and queued sessions are polled frequently only while clients may wait", () => {
-  const crowd = { sessions: { size: 1000 }, moving: { size: 500 }, round: { queued: { size: 500 } } };
-  const changes = [{}, { isHolding: true }, { needsFrequentRestores: true }, { round: null }];
-  const intervalsMs = changes.map((change) => watchIntervalMs({ ...crowd, ...change } as unknown as Loop));
-  assertEquals(intervalsMs, [200, 10, 10, 10]);
+Deno.test("the hold gives less extra time if there are few sessions", () => {
+  assertEquals(holdWaitsFor(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + 2 * 250, sessionCount: 2 }), false);
+});
+
+Deno.test("the hold gives no extra time to the reader of a cursor, which is inspected after each FETCH", () => {
+  assertEquals(holdWaitsFor(INSPECTING, { heldMs: HOLD_TIMEOUT_MS, hasCursor: true }), false);
+});
+
+const SLOW_POLL_MS = 200;
+const FAST_POLL_MS = 10;
+
+/** How often a loop checks its 1000 sessions, of which half are being moved, and half are queued for inspection. */
+function pollIntervalMs(change: Partial<Record<keyof Loop, unknown>> = {}): number {
+  const loop = { sessions: { size: 1000 }, moving: { size: 500 }, round: { queued: { size: 500 } }, ...change };
+  return watchIntervalMs(loop as Loop);
+}
+
+Deno.test("watchIntervalMs() is long while sessions only queue for inspection", () => {
+  assertEquals(pollIntervalMs(), SLOW_POLL_MS);
+});
+
+Deno.test("watchIntervalMs() is short whenever clients may be waiting", () => {
+  assertEquals(pollIntervalMs({ isHolding: true }), FAST_POLL_MS, "during the hold");
+  assertEquals(pollIntervalMs({ needsFrequentRestores: true }), FAST_POLL_MS, "while sessions are being restored");
+  assertEquals(pollIntervalMs({ round: null }), FAST_POLL_MS, "while sessions move after the inspections");
 });

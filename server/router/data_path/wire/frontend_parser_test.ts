@@ -1,220 +1,367 @@
-// Tests what the router learns from a client's messages: whether the session is idle, and which statements leave state
-// behind that matters when the session is moved. Input arrives in chunks of several sizes.
+// Tests what the router learns from a client's messages, so that it can move the session to another server: whether the
+// session is idle, and which statements leave state behind. The parser notes the names of custom settings, because
+// PostgreSQL cannot list those, and a marker for any other such state.
 import { assertEquals } from "@std/assert";
 import { bytesOfRawText, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
 import { BackendParser } from "./backend_parser.ts";
 import { FrontendParser } from "./frontend_parser.ts";
 
-const PIECE_SIZES = [1, 7, 100_000];
+const CHUNK_SIZES = [1, 7, 100_000];
+/** A longer unnamed statement is truncated. */
+const MAX_UNNAMED_BYTES = 32 * 1024;
+/** A longer statement is scanned in several parts. */
+const SCAN_BYTES = 64 * 1024;
+const LONG_TEXT = "x".repeat(70_000);
 
-function inPieces(text: string, size: number, parse: (bytes: Uint8Array) => void): void {
-  for (let at = 0; at < text.length; at += size) {
-    parse(bytesOfRawText(text.slice(at, at + size)));
-  }
+function inChunks(text: string, size: number, parse: (bytes: Uint8Array) => void): void {
+  for (let at = 0; at < text.length; at += size) parse(bytesOfRawText(text.slice(at, at + size)));
 }
 
-/** A step is `>` and the types of the client's messages, or `<` and the server's. `T` stands for Z in a transaction. */
-function isIdleAfter(steps: string, size: number): boolean {
-  const [client, server] = [new FrontendParser(), new BackendParser()];
-  for (const [side, ...types] of `<Z ${steps}`.trim().split(" ")) {
-    const text = types.map((type) => encodeRawMessage(type === "T" ? "Z" : type, type === "T" ? "T" : "I")).join("");
-    inPieces(text, size, (bytes) => {
-      if (side === ">") {
-        return client.parse(bytes, bytes.length);
-      }
-      server.parse(bytes, bytes.length);
-      client.discountCopySyncs(server);
-    });
-  }
-  return client.isIdle(server);
+/** Encodes messages by their types. Their bodies do not matter, except for the status in ReadyForQuery. */
+function messagesOf(types: string): string {
+  return [...types].map((type) => encodeRawMessage(type, "I")).join("");
 }
 
-for (
-  const [what, steps, isIdle] of [
-    ["a login", "", true],
-    ["a query", ">Q", false],
-    ["a query and its response", ">Q <CZ", true],
-    ["a BEGIN", ">Q <CT", false],
-    ["a request without Sync", ">PDH <1t", false],
-    ["half of a pipeline", ">PBESBES <12CZ", false],
-    ["all of a pipeline", ">PBESBES <12CZ2CZ", true],
-    ["a simple COPY", ">Q <G >ddc <CZ", true],
-    ["an extended COPY, whose first Sync is ignored", ">PBES <12G >ddcS <CZ", true],
-    ["such a COPY without its last Sync", ">PBES <12G >ddc <C", false],
-    ["such a COPY that has failed at once", ">PBES <12GEZ >cS", false],
-  ] as const
-) {
-  Deno.test(`a session is ${isIdle ? "idle" : "busy"} after ${what}`, () => {
-    for (const size of PIECE_SIZES) {
-      assertEquals(isIdleAfter(steps, size), isIdle, `${size}`);
+// What a client sends.
+const QUERY = { client: messagesOf("Q") };
+const PARSE_DESCRIBE_FLUSH = { client: messagesOf("PDH") };
+const PARSE_BIND_EXECUTE = { client: messagesOf("PBE") };
+const BIND_EXECUTE = { client: messagesOf("BE") };
+const SYNC = { client: messagesOf("S") };
+const COPY_DATA = { client: messagesOf("dd") };
+const COPY_DONE = { client: messagesOf("c") };
+// What a server sends.
+const PARSED = { server: messagesOf("1") };
+const BOUND = { server: messagesOf("2") };
+const DESCRIBED = { server: messagesOf("t") };
+const COPY_IN = { server: messagesOf("G") };
+const COMPLETE = { server: messagesOf("C") };
+const ERROR = { server: messagesOf("E") };
+const READY = { server: messagesOf("Z") };
+const READY_IN_TRANSACTION = { server: encodeRawMessage("Z", "T") };
+
+type Traffic = readonly { client?: string; server?: string }[];
+
+/** Joins consecutive messages from one side, as they would arrive together. In each turn, the client speaks first. */
+function groupIntoTurns(traffic: Traffic): { client: string; server: string }[] {
+  let turn = { client: "", server: "" };
+  const turns = [turn];
+  for (const { client = "", server = "" } of traffic) {
+    if (client && turn.server) {
+      turn = { client: "", server: "" };
+      turns.push(turn);
     }
-  });
+    turn.client += client;
+    turn.server += server;
+  }
+  return turns;
 }
 
-/** A parser that has read `messages` after the login, in chunks of `size` bytes. */
-function parsed(size: number, ...messages: (readonly [type: string, body: string])[]): FrontendParser {
+/** Asserts the state of a session that has logged in and then had this traffic, in chunks of every size. */
+function assertStateAfter(traffic: Traffic, expected: "idle" | "busy"): void {
+  for (const size of CHUNK_SIZES) {
+    const frontend = new FrontendParser();
+    const backend = new BackendParser();
+    for (const { client, server } of groupIntoTurns([READY, ...traffic])) {
+      inChunks(client, size, (bytes) => frontend.parse(bytes, bytes.length));
+      inChunks(server, size, (bytes) => {
+        backend.parse(bytes, bytes.length);
+        frontend.discountCopySyncs(backend);
+      });
+    }
+    assertEquals(frontend.isIdle(backend) ? "idle" : "busy", expected, `in chunks of ${size}`);
+  }
+}
+
+Deno.test("a session is idle after its login", () => {
+  assertStateAfter([], "idle");
+});
+
+Deno.test("a session is busy until its query is answered", () => {
+  assertStateAfter([QUERY], "busy");
+  assertStateAfter([QUERY, COMPLETE, READY], "idle");
+});
+
+Deno.test("a session is busy in a transaction", () => {
+  assertStateAfter([QUERY, COMPLETE, READY_IN_TRANSACTION], "busy");
+});
+
+Deno.test("a session is busy after a request without Sync", () => {
+  assertStateAfter([PARSE_DESCRIBE_FLUSH, PARSED, DESCRIBED], "busy");
+});
+
+Deno.test("a session is busy until its whole pipeline is answered", () => {
+  const halfAnswered = [PARSE_BIND_EXECUTE, SYNC, BIND_EXECUTE, SYNC, PARSED, BOUND, COMPLETE, READY];
+
+  assertStateAfter(halfAnswered, "busy");
+  assertStateAfter([...halfAnswered, BOUND, COMPLETE, READY], "idle");
+});
+
+Deno.test("a session is idle after a simple COPY", () => {
+  assertStateAfter([QUERY, COPY_IN, COPY_DATA, COPY_DONE, COMPLETE, READY], "idle");
+});
+
+/** The server ignores this Sync, because it arrives in copy mode. */
+const EXTENDED_COPY = [PARSE_BIND_EXECUTE, SYNC, PARSED, BOUND, COPY_IN];
+
+Deno.test("a session is busy in an extended COPY until its second Sync is answered", () => {
+  assertStateAfter([...EXTENDED_COPY, COPY_DATA, COPY_DONE, COMPLETE], "busy");
+  assertStateAfter([...EXTENDED_COPY, COPY_DATA, COPY_DONE, SYNC, COMPLETE, READY], "idle");
+});
+
+Deno.test("a session is busy after the second Sync of an extended COPY that has failed at once", () => {
+  assertStateAfter([...EXTENDED_COPY, ERROR, READY, COPY_DONE, SYNC], "busy");
+});
+
+function query(sql: string): string {
+  return encodeRawMessage("Q", `${sql}\0`);
+}
+
+/** The body of a Parse message without parameter types. */
+function parseBody(sql: string, name = ""): string {
+  return `${name}\0${sql}\0\0\0`;
+}
+
+function prepare(sql: string, { name = "" } = {}): string {
+  return encodeRawMessage("P", parseBody(sql, name));
+}
+
+/** Returns a parser that has read these messages after the login. */
+function parserAfter(messages: readonly string[], { chunkSize = 1000 } = {}): FrontendParser {
   const parser = new FrontendParser();
+  // This marks the end of the login, during which the parser collects password responses.
   parser.responses = null;
-  const text = messages.map(([type, body]) => encodeRawMessage(type, body)).join("");
-  inPieces(text, size, (bytes) => parser.parse(bytes, bytes.length));
+  inChunks(messages.join(""), chunkSize, (bytes) => parser.parse(bytes, bytes.length));
   return parser;
 }
 
-Deno.test("the last unnamed statement is kept until a simple query replaces it", () => {
-  const unnamed = ["P", "\0select 1\0\0\0"] as const;
+Deno.test("the last unnamed statement is kept when a named one follows", () => {
+  const messages = [prepare("select 'a longer one'"), prepare("select 1"), prepare("select 2", { name: "named" })];
 
-  for (const size of PIECE_SIZES) {
-    const after = (...messages: (readonly [string, string])[]): string =>
-      parsed(size, ["P", "\0select 'a longer one'\0\0\0"], ...messages).unnamed;
-    assertEquals(after(unnamed, ["P", "named\0select 2\0\0\0"]), unnamed[1]);
-    assertEquals(after(unnamed, ["Q", "select 3\0"]), "");
+  for (const chunkSize of CHUNK_SIZES) {
+    assertEquals(parserAfter(messages, { chunkSize }).unnamed, parseBody("select 1"));
   }
-  assertEquals(parsed(1000, unnamed, ["P", "\0".repeat(40_000)]).unnamed.length, 32_768);
 });
 
-/** The custom settings that the parser noted, followed by its markers of other session state. */
+Deno.test("the unnamed statement is dropped by a simple query", () => {
+  const messages = [prepare("select 'a longer one'"), prepare("select 1"), query("select 3")];
+
+  for (const chunkSize of CHUNK_SIZES) assertEquals(parserAfter(messages, { chunkSize }).unnamed, "");
+});
+
+Deno.test("a long unnamed statement is truncated", () => {
+  const parser = parserAfter([prepare("select 1"), encodeRawMessage("P", "\0".repeat(40_000))]);
+
+  assertEquals(parser.unnamed.length, MAX_UNNAMED_BYTES);
+});
+
+/** The custom settings that the parser has noted, followed by its markers. */
 function summaryOf({ notes }: FrontendParser): string {
-  return [...notes?.settings ?? [], ...[...notes?.markers ?? []].map(([kind, cause]) => cause || kind)].join(", ");
+  const markers = [...notes?.markers ?? []].map(([kind, cause]) => cause || kind);
+  return [...notes?.settings ?? [], ...markers].join(", ");
 }
 
-const HEADER = `/* ${"a long comment ".repeat(20)} */${" ".repeat(200)}`;
-
-for (
-  const [statement, expected] of [
-    // Ordinary statements and data.
-    ["update t set a = b.c from b", ""],
-    ['UPDATE "t"\nSET "a" = 1 -- it is set. Then', ""],
-    ["select payload, interval '1 day' from asset_config offset 1", ""],
-    ["insert into t values ('load', 'a heavy load', '/api/load', 'do', 'what to do', 'set', E'a\\nb')", ""],
-    ["insert into t values (1) on conflict do nothing", ""],
-    ["insert into posts values (7, 'call pg_cancel_backend(17) if an exception when it hangs')", ""],
-    ["set work_mem = '4.5MB'", ""],
-    ["select pg_terminate_backend(17)", ""],
-    ["do $$ begin execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n); end $$", ""],
-    ["select 'and then do -- wait', U&'d\\0061ta'", ""],
-    [`select 'execute', '${"x".repeat(70_000)}'`, ""],
-    ...[
-      "execute 'UPDATE ' || t || ' SET a = 1'",
-      "execute 'UPDATE ' || quote_ident(t) || ' SET ' || quote_ident(c) || ' = 1'",
-      "execute 'UPDATE ONLY public.' || t || ' SET ' || c || ' = 1'",
-      "execute 'ALTER TABLE ' || t || ' SET (fillfactor = 70)'",
-      "execute 'ALTER TABLE ' || t || ' SET SCHEMA ' || s",
-      "execute format('set search_path to %I', s)",
-      "-- why\nexecute format('update %I\nset %I = 1', t, c)",
-      "update t\nset -- why\na = 1",
-      "execute q; raise notice E'done\\n'",
-    ].map((body) => [`do $$ begin ${body}; end $$`, ""]),
-    // Custom settings whose names can be read from the statement.
-    ["do $$ begin execute format('set app.tenant = %L', v); end $$", "app.tenant"],
-    ["set local app.tenant = 1", "app.tenant"],
-    ["SET App.Tenant TO 1", "app.tenant"],
-    [`set${" ".repeat(200)}app.tenant = 1`, "app.tenant"],
-    ['set session "app"."tenant" = 1', "app.tenant"],
-    ["reset app.tenant", "app.tenant"],
-    ["select set_config('a.b', $1, true), SET_CONFIG ( 'c.d'::text, '', false)", "a.b, c.d"],
-    [
-      "do $$ begin execute format('set local a.b = %L', v); execute 'select set_config(''c.d'', $1, true)'; end $$",
-      "a.b, c.d",
-    ],
-    ["do $$ begin perform set_config('a.b', coalesce(v, w), true); execute replace(q, '-', '_'); end $$", "a.b"],
-    ["select current_setting('a.b', true)", "a.b"],
-    [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
-    ["select run(E'select;\\nSET ctx.tenant TO 1')", "ctx.tenant"],
-    ["do $$ begin execute format('SET ctx.tenant %s', v); end $$", "ctx.tenant"],
-    // Settings whose names are computed or otherwise unreadable.
-    ["do $$ begin execute format(E'SET ROLE app;\\nSET ctx.%I = 1', k); end $$", "computed"],
-    [`do $$ begin execute format('-- ${"why ".repeat(40)}\nSET ctx.%I = 1', k); end $$`, "computed"],
-    ["do $$ begin execute replace('SET SESSION a.K = 1', 'K', k); end $$", "a.k, computed"],
-    ["do $$ begin execute $q$SET ctx.$q$ || k || ' = 1'; end $$", "computed"],
-    ["do $f$ begin execute $$SET $$ || k || ' = 1'; end $f$", "computed"],
-    ["do $$ begin execute 'set session ' || n || ' = 1'; end $$", "computed"],
-    ["do $$ begin execute 'update ' || t || ' set a = 1; set ' || n || ' = 1'; end $$", "computed"],
-    [`do $$ begin q := 'set ' || n; perform '${"x".repeat(70_000)}'; execute q; end $$`, "computed"],
-    ["select set_config($1, $2, true)", "computed"],
-    ["select set_config /**/ ('a.b', v, false)", "computed"],
-    ["select set_config($$a.b$$, v, false)", "computed"],
-    ["select set_config(/* name */ 'a.b', v, false)", "computed"],
-    ["do $$ begin execute format($f$ -- why\n SET ctx.%I = 1 $f$, k); end $$", "computed"],
-    ["do $$ begin execute format('set local.%s = 1', k); end $$", "computed"],
-    ["do $$ begin execute format('set \"local\".%s = 1', k); end $$", "computed"],
-    ["select set_config('ctx.' || k, f(v, true), false)", "ctx., computed"],
-    ["select 'a\\'', set_config(n, v, false) --'", "computed"],
-    [`set a.${"b".repeat(300)} = 1`, "too many settings"],
-    ["do $$ begin execute format('set ctx.%I = 1', n); end $$", "computed"],
-    ["do $$ begin execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v); end $$", "computed"],
-    ["do $$ begin execute format('%s ctx.%I = 1', 'SET', k); end $$", "computed"],
-    ["do $$ begin execute replace('set a.K = 1', 'K', k); end $$", "a.k, computed"],
-    ["do $$ begin execute replace('select set_config(''a.K'', 1, false)', 'K', k); end $$", "a.k, computed"],
-    // Commands and functions that leave other state in the backend.
-    ["select 1; /* x */ load 'auto_explain'", "LOAD"],
-    [`${HEADER} load 'auto_explain'`, "LOAD"],
-    ["do $$ begin load 'auto_explain'; end $$", "LOAD"],
-    ["do $$ begin execute 'load ''auto_explain'' '; end $$", "LOAD"],
-    ["set seed = 0.5", "SET seed"],
-    ["select set_config('seed', '0.5', false)", "SET seed"],
-    ...[
-      "setseed",
-      "dblink_connect",
-      "pg_replication_origin_session_setup",
-      "pg_backup_start",
-      "set_session_auth",
-      "set_user",
-      "isn_weak",
-    ].map((name) => [`select ${name}(x)`, `${name}()`]),
-    // What matters to prepared statements.
-    ["set time zone 'UTC'", "style"],
-    ["set datestyle = dmy; prepare p as select", "style, prepare, hidden_style"],
-    ...["timezone_abbreviations", "array_nulls", "transform_null_equals", "lc_monetary"]
-      .map((name) => [`update pg_settings SET(setting) = row(1) where name = '${name}'`, "hidden_style"]),
-  ]
-) {
-  Deno.test(`the router notes ${expected?.slice(0, 50) || "nothing"} for: ${statement?.slice(0, 120)}`, () => {
-    for (const size of PIECE_SIZES) {
-      assertEquals(summaryOf(parsed(size, ["Q", `${statement}\0`])), expected);
-    }
-  });
+/** Asserts the summary of a statement, in chunks of every size. */
+function assertNotes(sql: string, expected: string): void {
+  for (const chunkSize of CHUNK_SIZES) {
+    assertEquals(summaryOf(parserAfter([query(sql)], { chunkSize })), expected, sql.slice(0, 120));
+  }
 }
 
-Deno.test("a time zone that is set through the extended protocol is noted as possibly unreported", () => {
-  assertEquals(summaryOf(parsed(1000, ["P", "a\0set time zone 'UTC'\0\0\0"])), "style, hidden_style");
+/** Wraps PL/pgSQL statements in a DO block. */
+function inBlock(body: string): string {
+  return `do $$ begin ${body}; end $$`;
+}
+
+Deno.test("nothing is noted for keywords in ordinary statements", () => {
+  assertNotes("update t set a = b.c from b", "");
+  assertNotes('UPDATE "t"\nSET "a" = 1 -- it is set. Then', "");
+  assertNotes("select payload, interval '1 day' from asset_config offset 1", "");
+  assertNotes("insert into t values (1) on conflict do nothing", "");
+  assertNotes("select pg_terminate_backend(17)", "");
+  assertNotes(inBlock("update t\nset -- why\na = 1"), "");
+});
+
+Deno.test("nothing is noted for keywords in data", () => {
+  assertNotes("insert into t values ('load', 'a heavy load', '/api/load', 'do', 'what to do', 'set', E'a\\nb')", "");
+  assertNotes("insert into posts values (7, 'call pg_cancel_backend(17) if an exception when it hangs')", "");
+  assertNotes("select 'and then do -- wait', U&'d\\0061ta'", "");
+  assertNotes(`select 'execute', '${LONG_TEXT}'`, "");
+});
+
+Deno.test("nothing is noted for built-in settings", () => {
+  assertNotes("set work_mem = '4.5MB'", "");
+  assertNotes(inBlock("execute format('set search_path to %I', s)"), "");
+});
+
+Deno.test("nothing is noted for dynamic SQL that leaves no setting behind", () => {
+  assertNotes(inBlock("execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n)"), "");
+  assertNotes(inBlock("execute 'UPDATE ' || t || ' SET a = 1'"), "");
+  assertNotes(inBlock("execute 'UPDATE ' || quote_ident(t) || ' SET ' || quote_ident(c) || ' = 1'"), "");
+  assertNotes(inBlock("execute 'UPDATE ONLY public.' || t || ' SET ' || c || ' = 1'"), "");
+  assertNotes(inBlock("execute 'ALTER TABLE ' || t || ' SET (fillfactor = 70)'"), "");
+  assertNotes(inBlock("execute 'ALTER TABLE ' || t || ' SET SCHEMA ' || s"), "");
+  assertNotes(inBlock("-- why\nexecute format('update %I\nset %I = 1', t, c)"), "");
+  assertNotes(inBlock("execute q; raise notice E'done\\n'"), "");
+});
+
+Deno.test("a custom setting in SET or RESET is noted by name", () => {
+  assertNotes("set local app.tenant = 1", "app.tenant");
+  assertNotes("SET App.Tenant TO 1", "app.tenant");
+  assertNotes(`set${" ".repeat(200)}app.tenant = 1`, "app.tenant");
+  assertNotes('set session "app"."tenant" = 1', "app.tenant");
+  assertNotes("reset app.tenant", "app.tenant");
+});
+
+Deno.test("a custom setting in a function call is noted by name", () => {
+  assertNotes("select set_config('a.b', $1, true), SET_CONFIG ( 'c.d'::text, '', false)", "a.b, c.d");
+  assertNotes(inBlock("perform set_config('a.b', coalesce(v, w), true); execute replace(q, '-', '_')"), "a.b");
+  assertNotes("select current_setting('a.b', true)", "a.b");
+});
+
+Deno.test("a custom setting in dynamic SQL is noted by name", () => {
+  assertNotes(inBlock("execute format('set app.tenant = %L', v)"), "app.tenant");
+  assertNotes(inBlock("execute format('SET ctx.tenant %s', v)"), "ctx.tenant");
+  assertNotes("select run(E'select;\\nSET ctx.tenant TO 1')", "ctx.tenant");
+  assertNotes(
+    inBlock("execute format('set local a.b = %L', v); execute 'select set_config(''c.d'', $1, true)'"),
+    "a.b, c.d",
+  );
+});
+
+Deno.test("a long name is also noted as PostgreSQL truncates it", () => {
+  assertNotes(`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`);
+});
+
+Deno.test("a name that is too long to keep marks the list of settings as incomplete", () => {
+  assertNotes(`set a.${"b".repeat(300)} = 1`, "too many settings");
+});
+
+Deno.test("a name that format() fills in is marked as computed", () => {
+  assertNotes(inBlock("execute format('set ctx.%I = 1', n)"), "computed");
+  assertNotes(inBlock("execute format('%s ctx.%I = 1', 'SET', k)"), "computed");
+  assertNotes(inBlock("execute format(E'SET ROLE app;\\nSET ctx.%I = 1', k)"), "computed");
+  assertNotes(inBlock(`execute format('-- ${"why ".repeat(40)}\nSET ctx.%I = 1', k)`), "computed");
+  assertNotes(inBlock("execute format($f$ -- why\n SET ctx.%I = 1 $f$, k)"), "computed");
+  assertNotes(inBlock("execute format('set local.%s = 1', k)"), "computed");
+  assertNotes(inBlock("execute format('set \"local\".%s = 1', k)"), "computed");
+});
+
+Deno.test("a name that is concatenated is marked as computed", () => {
+  assertNotes(inBlock("execute $q$SET ctx.$q$ || k || ' = 1'"), "computed");
+  assertNotes("do $f$ begin execute $$SET $$ || k || ' = 1'; end $f$", "computed");
+  assertNotes(inBlock("execute 'set session ' || n || ' = 1'"), "computed");
+  assertNotes(inBlock("execute 'update ' || t || ' set a = 1; set ' || n || ' = 1'"), "computed");
+  assertNotes(inBlock(`q := 'set ' || n; perform '${LONG_TEXT}'; execute q`), "computed");
+  assertNotes(inBlock("execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v)"), "computed");
+});
+
+Deno.test("a name that replace() may change is marked as computed", () => {
+  assertNotes(inBlock("execute replace('SET SESSION a.K = 1', 'K', k)"), "a.k, computed");
+  assertNotes(inBlock("execute replace('set a.K = 1', 'K', k)"), "a.k, computed");
+  assertNotes(inBlock("execute replace('select set_config(''a.K'', 1, false)', 'K', k)"), "a.k, computed");
+});
+
+Deno.test("a name in set_config() is marked as computed unless it is a plain literal", () => {
+  assertNotes("select set_config($1, $2, true)", "computed");
+  assertNotes("select set_config /**/ ('a.b', v, false)", "computed");
+  assertNotes("select set_config($$a.b$$, v, false)", "computed");
+  assertNotes("select set_config(/* name */ 'a.b', v, false)", "computed");
+  assertNotes("select set_config('ctx.' || k, f(v, true), false)", "ctx., computed");
+  assertNotes("select 'a\\'', set_config(n, v, false) --'", "computed");
+});
+
+Deno.test("LOAD is noted wherever a statement can begin", () => {
+  const longHeader = `/* ${"a long comment ".repeat(20)} */${" ".repeat(200)}`;
+
+  assertNotes("select 1; /* x */ load 'auto_explain'", "LOAD");
+  assertNotes(`${longHeader} load 'auto_explain'`, "LOAD");
+  assertNotes(inBlock("load 'auto_explain'"), "LOAD");
+  assertNotes(inBlock("execute 'load ''auto_explain'' '"), "LOAD");
+});
+
+Deno.test("setting the random seed is noted", () => {
+  assertNotes("set seed = 0.5", "SET seed");
+  assertNotes("select set_config('seed', '0.5', false)", "SET seed");
+});
+
+Deno.test("a function that leaves state in the backend is noted", () => {
+  const functions = [
+    "setseed",
+    "dblink_connect",
+    "pg_replication_origin_session_setup",
+    "pg_backup_start",
+    "set_session_auth",
+    "set_user",
+    "isn_weak",
+  ];
+
+  for (const name of functions) assertNotes(`select ${name}(x)`, `${name}()`);
+});
+
+// A "style" is a setting that changes how the literals of prepared statements are parsed. It is "hidden" if PostgreSQL
+// may not report the change to the client.
+
+Deno.test("a change of the time zone is marked as a style", () => {
+  assertNotes("set time zone 'UTC'", "style");
+});
+
+Deno.test("a style is hidden if the same request may prepare a statement", () => {
+  assertNotes("set datestyle = dmy; prepare p as select", "style, prepare, hidden_style");
+  assertEquals(summaryOf(parserAfter([prepare("set time zone 'UTC'", { name: "a" })])), "style, hidden_style");
+});
+
+Deno.test("a style that PostgreSQL never reports is hidden", () => {
+  for (const name of ["timezone_abbreviations", "array_nulls", "transform_null_equals", "lc_monetary"]) {
+    assertNotes(`update pg_settings SET(setting) = row(1) where name = '${name}'`, "hidden_style");
+  }
 });
 
 Deno.test("a statement sent during the login is flagged instead of parsed", () => {
   const parser = new FrontendParser();
-  const bytes = bytesOfRawText(encodeRawMessage("Q", "set app.tenant = 1\0"));
+  const bytes = bytesOfRawText(query("set app.tenant = 1"));
 
   parser.parse(bytes, bytes.length);
 
-  assertEquals([parser.notes, parser.hasSentDuringLogin], [null, true]);
+  assertEquals(parser.hasSentDuringLogin, true);
+  assertEquals(parser.notes, null);
 });
 
-Deno.test("a setting or function is noted wherever a long statement is split for scanning", () => {
-  for (
-    const [end, expected] of [[`set${" ".repeat(900)}app.tenant = 1`, "app.tenant"], ["select setseed(1)", "setseed()"]]
-  ) {
-    for (let size = 65_000; size < 66_100; size += 7) {
-      const statement = `select '${"x".repeat(size)}'; ${end}; select '${"x".repeat(2000)}'\0`;
-      assertEquals(summaryOf(parsed(1000, ["Q", statement])), expected, `${size}`);
+Deno.test("state is noted wherever a long statement is split for scanning", () => {
+  const cases = [
+    { sql: `set${" ".repeat(900)}app.tenant = 1`, expected: "app.tenant" },
+    { sql: "select setseed(1)", expected: "setseed()" },
+  ];
+
+  for (const { sql, expected } of cases) {
+    for (let padding = SCAN_BYTES - 536; padding < SCAN_BYTES + 564; padding += 7) {
+      const message = query(`select '${"x".repeat(padding)}'; ${sql}; select '${"x".repeat(2000)}'`);
+      assertEquals(summaryOf(parserAfter([message])), expected, `after ${padding} bytes`);
     }
   }
 });
 
-Deno.test("a flood of tiny statements is flagged instead of scanned to its end", () => {
-  const flood = Array.from({ length: 8000 }, () => ["Q", "set\0"] as const);
-  assertEquals(summaryOf(parsed(100_000, ...flood, ["Q", "set a.b = 1\0"])), "too many statements at once");
+Deno.test("a flood of tiny statements in one read is flagged instead of scanned to its end", () => {
+  const flood = query("set").repeat(8000);
+
+  const parser = parserAfter([flood, query("set a.b = 1")], { chunkSize: 100_000 });
+
+  assertEquals(summaryOf(parser), "too many statements at once");
 });
+
+/** Asserts whether this unnamed statement is remembered as a FETCH after another one has replaced it. */
+function assertHasFetched(sql: string, expected: boolean): void {
+  for (const chunkSize of CHUNK_SIZES) {
+    assertEquals(parserAfter([prepare(sql), prepare("close c")], { chunkSize }).hasFetched, expected, sql);
+  }
+}
 
 Deno.test("an unnamed FETCH is remembered, because the server may have skipped the Parse after it", () => {
-  for (
-    const [text, isFetch] of [
-      ["FETCH all from c", true],
-      [" /* a /* nested */ comment */ fetch 100 from c -- the first 100 rows only", true],
-      ["-- one row\nselect 1\nfetch first 1 row only", false],
-      ["select 'fetch'", false],
-    ] as const
-  ) {
-    for (const size of PIECE_SIZES) {
-      assertEquals(parsed(size, ["P", `\0${text}\0\0\0`], ["P", "\0close c\0\0\0"]).hasFetched, isFetch, text);
-    }
-  }
+  assertHasFetched("FETCH all from c", true);
+  assertHasFetched(" /* a /* nested */ comment */ fetch 100 from c -- the first 100 rows only", true);
+});
+
+Deno.test("the word FETCH inside another statement is not remembered", () => {
+  assertHasFetched("-- one row\nselect 1\nfetch first 1 row only", false);
+  assertHasFetched("select 'fetch'", false);
 });

@@ -1,6 +1,7 @@
-// Tests the parser of version 2 of HAProxy's PROXY protocol.
+// Tests the parser of version 2 of HAProxy's PROXY protocol. A header has 16 fixed bytes (a signature, a command, an
+// address family and a length), followed by an address block. `size` is their total, and `from` is the client.
 import { assertEquals } from "@std/assert";
-import { type ProxyHeader, readProxyHeader } from "./proxy_header.ts";
+import { readProxyHeader } from "./proxy_header.ts";
 
 const SIGNATURE = [13, 10, 13, 10, 0, 13, 10, 81, 85, 73, 84, 10];
 
@@ -12,52 +13,79 @@ function header(command: number, family: number, rest: readonly number[]): Uint8
   return Uint8Array.of(...SIGNATURE, command, family, rest.length >> 8, rest.length & 0xff, ...rest);
 }
 
-// Source address, destination address, source port, destination port.
-const TCP4 = [10, 1, 2, 3, 10, 9, 9, 9, 0x1f, 0x90, 0x1d, 0x08];
-const TCP6 = [...[0x20, 1, 0xd, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1], ...Array<number>(16).fill(0), 0, 80, 0, 81];
-
-const CASES: readonly (readonly [string, Uint8Array, ProxyHeader])[] = [
-  ["empty input", new Uint8Array(), { kind: "partial" }],
-  ["half a signature", Uint8Array.from(SIGNATURE.slice(0, 5)), { kind: "partial" }],
-  ["half an address", header(COMMAND.proxy, FAMILY.tcp4, TCP4).subarray(0, 20), { kind: "partial" }],
-  ["an IPv4 client", header(COMMAND.proxy, FAMILY.tcp4, TCP4), {
-    kind: "header",
-    size: 28,
-    from: { host: "10.1.2.3", port: 8080 },
-  }],
-  ["an IPv6 client", header(COMMAND.proxy, FAMILY.tcp6, TCP6), {
-    kind: "header",
-    size: 52,
-    from: { host: "2001:db8:0:0:0:0:0:1", port: 80 },
-  }],
-  [
-    "an IPv4-mapped client address",
-    header(COMMAND.proxy, FAMILY.tcp6, [...Array<number>(10).fill(0), ...[255, 255, 10, 1, 2, 3], ...TCP6.slice(16)]),
-    { kind: "header", size: 52, from: { host: "10.1.2.3", port: 80 } },
-  ],
-  ["extra fields after the address", header(COMMAND.proxy, FAMILY.tcp4, [...TCP4, 4, 0, 1, 7]), {
-    kind: "header",
-    size: 32,
-    from: { host: "10.1.2.3", port: 8080 },
-  }],
-  ["a load balancer's own connection", header(COMMAND.local, FAMILY.unspecified, []), {
-    kind: "header",
-    size: 16,
-    from: null,
-  }],
-  ["an address block that is too short", header(COMMAND.proxy, FAMILY.tcp4, [1, 2]), {
-    kind: "header",
-    size: 18,
-    from: null,
-  }],
-  ["version 1", new TextEncoder().encode("PROXY TCP4"), { kind: "bad" }],
-  ["another version", header(COMMAND.proxyOfVersion3, FAMILY.tcp4, TCP4), { kind: "bad" }],
-  ["a startup packet", Uint8Array.of(0, 0, 0, 8), { kind: "bad" }],
-  ["an oversized header", header(COMMAND.proxy, FAMILY.tcp4, Array<number>(3000).fill(0)), { kind: "bad" }],
-];
-
-for (const [what, bytes, expected] of CASES) {
-  Deno.test(`readProxyHeader() returns "${expected.kind}" for ${what}`, () => {
-    assertEquals(readProxyHeader(bytes), expected);
-  });
+function portBytes(port: number): number[] {
+  return [port >> 8, port & 0xff];
 }
+
+function zeros(count: number): number[] {
+  return Array<number>(count).fill(0);
+}
+
+// An address block has the source address, the destination address, the source port and the destination port.
+const IPV4_BLOCK = [...[10, 1, 2, 3], ...[10, 9, 9, 9], ...portBytes(8080), ...portBytes(7432)];
+const IPV4_CLIENT = { host: "10.1.2.3", port: 8080 };
+
+function ipv6Block(source: readonly number[]): number[] {
+  return [...source, ...zeros(16), ...portBytes(80), ...portBytes(81)];
+}
+
+Deno.test("readProxyHeader() reads an IPv4 client", () => {
+  const bytes = header(COMMAND.proxy, FAMILY.tcp4, IPV4_BLOCK);
+
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: 28, from: IPV4_CLIENT });
+});
+
+Deno.test("readProxyHeader() reads an IPv6 client", () => {
+  const bytes = header(COMMAND.proxy, FAMILY.tcp6, ipv6Block([0x20, 0x01, 0x0d, 0xb8, ...zeros(11), 1]));
+
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: 52, from: { host: "2001:db8:0:0:0:0:0:1", port: 80 } });
+});
+
+Deno.test("readProxyHeader() reads an IPv4-mapped address as IPv4", () => {
+  const bytes = header(COMMAND.proxy, FAMILY.tcp6, ipv6Block([...zeros(10), 0xff, 0xff, 10, 1, 2, 3]));
+
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: 52, from: { host: "10.1.2.3", port: 80 } });
+});
+
+Deno.test("readProxyHeader() skips extra fields after the address block", () => {
+  const paddingField = [4, 0, 1, 7];
+  const bytes = header(COMMAND.proxy, FAMILY.tcp4, [...IPV4_BLOCK, ...paddingField]);
+
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: 32, from: IPV4_CLIENT });
+});
+
+Deno.test("readProxyHeader() names no client for a load balancer's own connection", () => {
+  const bytes = header(COMMAND.local, FAMILY.unspecified, []);
+
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: 16, from: null });
+});
+
+Deno.test("readProxyHeader() names no client if the address block is too short", () => {
+  const bytes = header(COMMAND.proxy, FAMILY.tcp4, [1, 2]);
+
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: 18, from: null });
+});
+
+Deno.test("readProxyHeader() waits for the rest of an incomplete header", () => {
+  const bytes = header(COMMAND.proxy, FAMILY.tcp4, IPV4_BLOCK);
+
+  for (let length = 0; length < bytes.length; length++) {
+    assertEquals(readProxyHeader(bytes.subarray(0, length)), { kind: "partial" }, `${length} bytes`);
+  }
+});
+
+Deno.test("readProxyHeader() rejects other versions of the protocol", () => {
+  const version1 = new TextEncoder().encode("PROXY TCP4");
+  const version3 = header(COMMAND.proxyOfVersion3, FAMILY.tcp4, IPV4_BLOCK);
+
+  assertEquals(readProxyHeader(version1), { kind: "bad" });
+  assertEquals(readProxyHeader(version3), { kind: "bad" });
+});
+
+Deno.test("readProxyHeader() rejects the start of a PostgreSQL startup packet", () => {
+  assertEquals(readProxyHeader(Uint8Array.of(0, 0, 0, 8)), { kind: "bad" });
+});
+
+Deno.test("readProxyHeader() rejects a header of more than 2 KB", () => {
+  assertEquals(readProxyHeader(header(COMMAND.proxy, FAMILY.tcp4, zeros(3000))), { kind: "bad" });
+});

@@ -1,5 +1,5 @@
+// Tests how the router reads a client's first packet, which has a 32-bit length, a 32-bit code and a body.
 import { assertEquals } from "@std/assert";
-import type { HbaLogin } from "../../../../pg/protocol/mod.ts";
 import { type FirstPacket, parseFirstPacket, readLogin } from "./startup.ts";
 
 /** The protocol versions and request codes that a client's first packet can carry. */
@@ -13,76 +13,102 @@ const CODE = {
   gss: 80_877_104,
 };
 
-/** A first packet that declares the length `size`, whatever its real length. */
-function packet(size: number, code: number, rest: readonly number[] = []): Uint8Array {
-  const bytes = new Uint8Array(8 + rest.length);
+const HEADER_BYTES = 8;
+/** PostgreSQL's limit on the length of a startup packet. */
+const MAX_PACKET_BYTES = 10_000;
+
+/** Encodes a first packet. Each character of the body is one byte. `length` overrides the true length. */
+function packet(code: number, body = "", { length = HEADER_BYTES + body.length } = {}): Uint8Array {
+  const bytes = new Uint8Array(HEADER_BYTES + body.length);
   const view = new DataView(bytes.buffer);
-  view.setUint32(0, size);
+  view.setUint32(0, length);
   view.setUint32(4, code);
-  bytes.set(rest, 8);
+  bytes.set([...body].map((char) => char.charCodeAt(0)), HEADER_BYTES);
   return bytes;
 }
 
-const PARAMETERS = [...new TextEncoder().encode("user\0u\0\0")];
-const STARTUP = packet(8 + PARAMETERS.length, CODE.v3, PARAMETERS);
-const CANCEL = packet(16, CODE.cancel, [0, 0, 1, 2, 0xab, 0xcd, 0, 1]);
+const PARAMETERS = "user\0u\0\0";
+const STARTUP = packet(CODE.v3, PARAMETERS);
+/** Its body is a process ID and a key. */
+const CANCEL = packet(CODE.cancel, "\0\0\x01\x02\xab\xcd\0\x01");
 
-const CASES: readonly (readonly [string, Uint8Array, FirstPacket["kind"]])[] = [
-  ["nothing", new Uint8Array(), "partial"],
+const PACKETS: readonly (readonly [name: string, bytes: Uint8Array, kind: FirstPacket["kind"]])[] = [
+  ["no bytes", new Uint8Array(), "partial"],
   ["three bytes of a length", STARTUP.subarray(0, 3), "partial"],
-  ["half a startup packet", STARTUP.subarray(0, 12), "partial"],
+  ["a truncated startup packet", STARTUP.subarray(0, -4), "partial"],
+  ["a truncated cancel request", CANCEL.subarray(0, -4), "partial"],
   ["a startup packet", STARTUP, "session"],
-  ["a startup packet and more", new Uint8Array([...STARTUP, 1]), "session"],
-  ["protocol 3.2", packet(8 + PARAMETERS.length, CODE.v3_2, PARAMETERS), "session"],
-  ["protocol 2", packet(8 + PARAMETERS.length, CODE.v2, PARAMETERS), "session"],
-  ["protocol 4", packet(8 + PARAMETERS.length, CODE.v4, PARAMETERS), "bad"],
-  ["a request for TLS", packet(8, CODE.ssl), "encryption"],
-  ["a request for GSS", packet(8, CODE.gss), "encryption"],
-  ["a request for TLS with more", packet(9, CODE.ssl, [0]), "bad_length"],
-  ["TLS from the first byte", Uint8Array.of(0x16, 3, 1), "tls"],
+  ["a startup packet that more bytes follow", Uint8Array.of(...STARTUP, 1), "session"],
+  ["protocol 3.2", packet(CODE.v3_2, PARAMETERS), "session"],
+  ["protocol 2", packet(CODE.v2, PARAMETERS), "session"],
+  ["protocol 4", packet(CODE.v4, PARAMETERS), "bad"],
+  ["an SSLRequest", packet(CODE.ssl), "encryption"],
+  ["a GSSENCRequest", packet(CODE.gss), "encryption"],
+  ["a direct TLS handshake", Uint8Array.of(0x16, 3, 1), "tls"],
+  ["an SSLRequest with a body", packet(CODE.ssl, "\0"), "bad_length"],
   ["HTTP", new TextEncoder().encode("GET / HTTP/1.1\r\n"), "bad_length"],
   ["two bytes of HTTP", new TextEncoder().encode("GE"), "bad_length"],
-  ["a length of 4", packet(4, CODE.v3), "bad_length"],
-  ["a length above the maximum", packet(10_001, CODE.v3), "bad_length"],
-  ["half a cancel request", CANCEL.subarray(0, 12), "partial"],
-  ["a cancel request without a key", packet(12, CODE.cancel, [0, 0, 0, 1]), "bad_length"],
+  ["a length below that of the header", packet(CODE.v3, "", { length: 4 }), "bad_length"],
+  ["a length above the maximum", packet(CODE.v3, "", { length: MAX_PACKET_BYTES + 1 }), "bad_length"],
+  ["a cancel request without a key", packet(CODE.cancel, "\0\0\0\x01"), "bad_length"],
 ];
 
-for (const [what, bytes, kind] of CASES) {
-  Deno.test(`parseFirstPacket() classifies ${what} as ${kind}`, () => {
+for (const [name, bytes, kind] of PACKETS) {
+  Deno.test(`parseFirstPacket() classifies ${name} as ${kind}`, () => {
     assertEquals(parseFirstPacket(bytes).kind, kind);
   });
 }
 
 Deno.test("parseFirstPacket() reads the process ID and key of a cancel request", () => {
-  assertEquals(parseFirstPacket(CANCEL), { kind: "cancel", pid: 258, key: "abcd0001" });
+  assertEquals(parseFirstPacket(CANCEL), { kind: "cancel", pid: 0x0102, key: "abcd0001" });
 });
 
-/** Longer than the 63 bytes to which PostgreSQL truncates names. */
-const LONG = "x".repeat(70);
+const PLAIN_LOGIN = { user: "u", database: "u", isReplication: false, isPhysical: false };
 
-const LOGINS: readonly (readonly [string, HbaLogin | null])[] = [
-  ["user\0u\0\0", { user: "u", database: "u", isPhysical: false }],
-  ["user\0u\0database\0d\0\0", { user: "u", database: "d", isPhysical: false }],
-  ["user\0u\0user\0postgres\0database\0\0\0", { user: "postgres", database: "postgres", isPhysical: false }],
-  ["user\0u\0replication\0true\0\0", { user: "u", database: "u", isPhysical: true }],
-  ["user\0u\0replication\0database\0\0", { user: "u", database: "u", isPhysical: false }],
-  ["user\0u\0replication\0of\0\0", { user: "u", database: "u", isPhysical: false }],
-  [`user\0${LONG}\0\0`, { user: LONG.slice(0, 63), database: LONG.slice(0, 63), isPhysical: false }],
-  ["user\0u", null],
-  ["user", null],
-];
-
-for (const [text, expected] of LOGINS) {
-  Deno.test(`readLogin() reads ${JSON.stringify(text)}`, () => {
-    const bytes = [...new TextEncoder().encode(text)];
-    assertEquals(
-      readLogin(packet(8 + bytes.length, CODE.v3, bytes)),
-      expected && { ...expected, isReplication: /replication\0(?:true|database)/.test(text) },
-    );
-  });
+/** Reads a startup packet with these parameters, each given as "NAME=VALUE". */
+function loginWith(...parameters: string[]): ReturnType<typeof readLogin> {
+  const fields = parameters.flatMap((parameter) => parameter.split("="));
+  return readLogin(packet(CODE.v3, `${fields.join("\0")}\0\0`));
 }
 
-Deno.test("readLogin() does not read protocol 2", () => {
-  assertEquals(readLogin(packet(8 + PARAMETERS.length, CODE.v2, PARAMETERS)), null);
+Deno.test("readLogin() reads the user and the database", () => {
+  assertEquals(loginWith("user=u", "database=d"), { ...PLAIN_LOGIN, database: "d" });
+});
+
+Deno.test("readLogin() defaults the database to the user's name", () => {
+  assertEquals(loginWith("user=u"), PLAIN_LOGIN);
+  assertEquals(loginWith("user=u", "database="), PLAIN_LOGIN);
+});
+
+Deno.test("readLogin() takes the last of two users", () => {
+  const login = loginWith("user=u", "user=postgres", "database=");
+
+  assertEquals(login, { ...PLAIN_LOGIN, user: "postgres", database: "postgres" });
+});
+
+Deno.test("readLogin() recognizes physical replication", () => {
+  assertEquals(loginWith("user=u", "replication=true"), { ...PLAIN_LOGIN, isReplication: true, isPhysical: true });
+});
+
+Deno.test("readLogin() recognizes logical replication", () => {
+  assertEquals(loginWith("user=u", "replication=database"), { ...PLAIN_LOGIN, isReplication: true });
+});
+
+Deno.test("readLogin() accepts an abbreviation of off, as PostgreSQL does", () => {
+  assertEquals(loginWith("user=u", "replication=of"), PLAIN_LOGIN);
+});
+
+Deno.test("readLogin() truncates names to 63 bytes, as PostgreSQL does", () => {
+  const truncated = "x".repeat(63);
+
+  assertEquals(loginWith(`user=${"x".repeat(70)}`), { ...PLAIN_LOGIN, user: truncated, database: truncated });
+});
+
+Deno.test("readLogin() returns null for unterminated parameters", () => {
+  assertEquals(readLogin(packet(CODE.v3, "user\0u")), null);
+  assertEquals(readLogin(packet(CODE.v3, "user")), null);
+});
+
+Deno.test("readLogin() returns null for protocol 2", () => {
+  assertEquals(readLogin(packet(CODE.v2, PARAMETERS)), null);
 });
