@@ -113,10 +113,10 @@ Deno.test("the list has exactly the files that log in to a user's database", () 
 });
 
 Deno.test("every file that logs in to a user's database is tested against a hostile owner", () => {
-  // That test has a table of cases, whose keys are the files' paths.
+  // That test has a table of cases, each of which names the file that it covers.
   const testSource = read("tests/postgres/hostile_sessions_test.ts");
 
-  const untested = findLoginFiles().filter((path) => !testSource.includes(`"${path}":`));
+  const untested = findLoginFiles().filter((path) => !testSource.includes(`file: "${path}"`));
 
   assertEquals(untested, []);
 });
