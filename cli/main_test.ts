@@ -1,3 +1,6 @@
+// Tests pgraft as a process of its own: its output, colors and exit codes. `assertWording()` compares a whole text with
+// its snapshot.
+
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import manifest from "../deno.json" with { type: "json" };
@@ -65,6 +68,7 @@ Deno.test("pgraft rejects a misspelled command with a suggestion and exit code 2
 
   assertEquals(code, 2);
   assertEquals(out, "");
+  assertStringIncludes(err, "did you mean serve");
   await assertWording(t, err);
 });
 
@@ -127,7 +131,7 @@ Deno.test("pgraft exits 130 on Ctrl-C", async () => {
   const { code } = await child.output();
 
   assertEquals(JSON.parse(firstLine).nodes, []);
-  assertEquals(code, 130);
+  assertEquals(code, 130); // 128 + SIGINT, as in a shell.
 });
 
 Deno.test("pgraft exits 141 without a message, as for SIGPIPE, when its output pipe is closed", async () => {
@@ -137,6 +141,6 @@ Deno.test("pgraft exits 141 without a message, as for SIGPIPE, when its output p
   await child.stdout.cancel();
   const { code, stderr } = await child.output();
 
-  assertEquals(code, 141);
+  assertEquals(code, 141); // 128 + SIGPIPE.
   assertEquals(new TextDecoder().decode(stderr), "");
 });

@@ -1,19 +1,25 @@
+// Like BusyBox, pgraft emulates the tools ramd and ramctrl when it is started under one of their names.
+
 import { assertEquals } from "@std/assert";
 import { resolveInvocation } from "./program_name.ts";
 
-Deno.test("resolveInvocation() selects the program by the name of the executable or its launcher", () => {
-  const invocations = {
-    "/usr/bin/pgraft serve": "pgraft serve",
-    "/opt/ramd/pgraft-linux ctl": "pgraft ctl",
-    "./ramd -D": "ramd -D",
-    "ramctrl status": "pgraft ctl --ramctrl status",
-    "deno --program-name=ramd -D": "ramd -D",
-    "deno --program-name=ramctrl": "pgraft ctl --ramctrl",
-  };
+Deno.test("resolveInvocation() selects pgraft by default, whatever the executable's directory is called", () => {
+  assertEquals(resolveInvocation("/usr/bin/pgraft", ["serve"]), { program: "pgraft", args: ["serve"] });
+  assertEquals(resolveInvocation("/opt/ramd/pgraft-linux", ["ctl"]), { program: "pgraft", args: ["ctl"] });
+});
 
-  for (const [line, expected] of Object.entries(invocations)) {
-    const [calledAs = "", ...words] = line.split(" ");
-    const { program, args } = resolveInvocation(calledAs, words);
-    assertEquals([program, ...args].join(" "), expected);
-  }
+Deno.test("resolveInvocation() selects ramd for an executable of that name", () => {
+  assertEquals(resolveInvocation("./ramd", ["-D"]), { program: "ramd", args: ["-D"] });
+});
+
+Deno.test("resolveInvocation() turns ramctrl into pgraft ctl --ramctrl", () => {
+  assertEquals(resolveInvocation("ramctrl", ["status"]), { program: "pgraft", args: ["ctl", "--ramctrl", "status"] });
+});
+
+Deno.test("resolveInvocation() takes the name from --program-name, which a launcher passes to deno", () => {
+  assertEquals(resolveInvocation("deno", ["--program-name=ramd", "-D"]), { program: "ramd", args: ["-D"] });
+  assertEquals(resolveInvocation("deno", ["--program-name=ramctrl"]), {
+    program: "pgraft",
+    args: ["ctl", "--ramctrl"],
+  });
 });

@@ -84,6 +84,7 @@ Deno.test("ramctrl maps API errors to its own exit codes", async () => {
     { status: 409, problem: "conflict", exitCode: 1 },
   ] as const;
 
+  // The fake node answers every request with the error, so the command is arbitrary.
   for (const { status, problem, exitCode } of errors) {
     await using node = startFakeNode(() => fakeProblem(status, problem));
 
@@ -116,6 +117,7 @@ const ROOT = buildCommandTree();
 type Command = typeof ROOT;
 
 Deno.test("ctl suggests an existing equivalent for another tool's command", async () => {
+  // `FOREIGN_COMMANDS` maps a command of another tool to the words that follow "pgraft" in its equivalent.
   for (const [word, equivalent] of FOREIGN_COMMANDS) {
     const { err } = await runMain(["ctl", word]);
 
@@ -137,6 +139,7 @@ Deno.test("ctl suggests switchover for an obvious typo of it", () => {
   assertEquals(suggestionIn(parsed.message), "switchover");
 });
 
+/** The destructive commands that ask for no confirmation. All others have the option --yes. */
 const DESTRUCTIVE_WITHOUT_PROMPT = [
   "stop",
   "rejoin",

@@ -32,10 +32,11 @@ Deno.test("a recovery target without a time zone is in local time", () => {
 });
 
 Deno.test("a recovery target can be relative to now", () => {
-  assertEquals(parseTarget("10min ago"), timeTarget("2027-02-01T11:50"));
+  assertEquals(parseTarget("10min ago"), { kind: "time", atMs: NOW.getTime() - 10 * 60_000 });
 });
 
 Deno.test("a time of day as a recovery target means its latest occurrence", () => {
+  // It is noon on 1 February, so 12:00:01 was yesterday.
   assertEquals(parseTarget("9:05"), timeTarget("2027-02-01T09:05"));
   assertEquals(parseTarget("12:00:00"), timeTarget("2027-02-01T12:00"));
   assertEquals(parseTarget("12:00:01"), timeTarget("2027-01-31T12:00:01"));

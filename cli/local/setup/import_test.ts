@@ -1,5 +1,7 @@
 // `pgraft import` translates another tool's configuration to a pgraft.conf, which it prints. It reads those of Patroni
 // and of pgraft's two predecessors: the daemon ramd, and a PostgreSQL extension that was also called pgraft.
+//
+// `assertWording()` compares a whole text with its snapshot.
 
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { parseIni } from "../../../server/platform/config/ini.ts";
@@ -61,7 +63,7 @@ Deno.test("import translates a patroni.yml", async () => {
   assertEquals(code, EXIT.ok, err);
   assertEquals(settingsIn(out), {
     "node.name": "db1",
-    "cluster.name": "15-main",
+    "cluster.name": "15-main", // From `scope`, without the slash.
     "cluster.synchronous_mode": "strict",
     "api.listen": "[::]:8009",
     "postgresql.listen": "0.0.0.0:5433",
@@ -76,6 +78,7 @@ Deno.test("import translates a patroni.yml", async () => {
 });
 
 Deno.test("import lists what it has not translated of a patroni.yml", async (t) => {
+  // pgraft needs no etcd, authenticates with tokens, and keeps fsync on. The last pg_hba rule refers to another file.
   const { out } = await runImport("patroni.yml", PATRONI_YML);
 
   const untranslated = untranslatedIn(out);
@@ -140,18 +143,23 @@ Deno.test("import derives the node ID from the position in the extension's initi
 });
 
 const INVALID_FILES = [
-  { name: "a syntax error, without quoting its line", yaml: `a: 1\npassword: ${PASSWORD}: x` },
-  { name: "YAML that is not a mapping", yaml: "- a" },
-  { name: "a mapping that contains itself", yaml: "a: &a {b: *a}" },
-  { name: "a value that would inject a section", yaml: String.raw`name: "a\n[api]"` },
+  {
+    name: "a syntax error, without quoting its line",
+    yaml: `a: 1\npassword: ${PASSWORD}: x`,
+    message: "p.yml:2 is not valid YAML",
+  },
+  { name: "YAML that is not a mapping", yaml: "- a", message: "contains no Patroni settings" },
+  { name: "a mapping that contains itself", yaml: "a: &a {b: *a}", message: "nested too deeply" },
+  { name: "a value that would inject a section", yaml: String.raw`name: "a\n[api]"`, message: "contains a line break" },
 ];
 
-for (const { name, yaml } of INVALID_FILES) {
+for (const { name, yaml, message } of INVALID_FILES) {
   Deno.test(`import rejects ${name}`, async (t) => {
     const { code, out, err } = await runImport("p.yml", yaml);
 
     assertEquals(code, EXIT.failure);
     assertEquals(out, "");
+    assertStringIncludes(err, message);
     assert(!err.includes(PASSWORD));
     await assertWording(t, err);
   });
