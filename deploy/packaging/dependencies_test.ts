@@ -53,12 +53,14 @@ Deno.test("the bill of materials lists each imported JSR package once, and no te
 });
 
 Deno.test("a JSR package with an unknown license fails the build", async () => {
+  // The license is known only for the scope @std.
   const graph = graphOf({ "jsr:@other/cli@1": "@other/cli/1.0.0/mod.ts" });
 
   await assertRejects(() => parseDependencies(graph, LOCK), Error, "license of jsr:@other/cli@1 is not known");
 });
 
 Deno.test("a JSR package whose version is not locked fails the build", async () => {
+  // `LOCK` has 1.0.32.
   const graph = graphOf({ "jsr:@std/cli@1": "@std/cli/1.0.33/mod.ts" });
 
   await assertRejects(() => parseDependencies(graph, LOCK), Error, "@std/cli@1.0.33 is not locked");

@@ -6,26 +6,37 @@ import { requireVersion } from "./verify.ts";
 
 const PRINT_VERSION = `echo 'pgraft ${VERSION} (test)'`;
 
-/** Verifies a shell script that stands in for a built program. */
-async function verifyScript(script: string): Promise<void> {
-  await using folder = await stagingFolder();
+/** Writes a shell script that stands in for a built program, and returns its path. */
+async function writeProgram(folder: { path: string }, script: string): Promise<string> {
   const program = join(folder.path, "pgraft");
   await stageText(program, `#!/bin/sh\n${script}\n`, 0o755);
-  await requireVersion("The program", program);
+  return program;
 }
 
 Deno.test("requireVersion() accepts a program that prints pgraft's version", async () => {
-  await verifyScript(PRINT_VERSION);
+  await using folder = await stagingFolder();
+  const program = await writeProgram(folder, PRINT_VERSION);
+
+  await requireVersion("The program", program);
 });
 
 Deno.test("requireVersion() rejects a program that fails after printing the version", async () => {
-  await assertRejects(() => verifyScript(`${PRINT_VERSION}; exit 1`));
+  await using folder = await stagingFolder();
+  const program = await writeProgram(folder, `${PRINT_VERSION}; exit 1`);
+
+  await assertRejects(() => requireVersion("The program", program));
 });
 
 Deno.test("requireVersion() rejects a program that prints another version", async () => {
-  await assertRejects(() => verifyScript("echo deno 2.9.6"));
+  await using folder = await stagingFolder();
+  const program = await writeProgram(folder, "echo deno 2.9.6");
+
+  await assertRejects(() => requireVersion("The program", program));
 });
 
 Deno.test("requireVersion() rejects a program that prints nothing", async () => {
-  await assertRejects(() => verifyScript("true"));
+  await using folder = await stagingFolder();
+  const program = await writeProgram(folder, "true");
+
+  await assertRejects(() => requireVersion("The program", program));
 });
