@@ -2,6 +2,9 @@
 //
 // An agent is "silent" when its reports are overdue, and "gone" when its process has exited. Either way it is "lost".
 // Reports are numbered by `sequence`, which starts again with each `boot` of the agent. Node 1 is the primary.
+//
+// Rules in docs/internals/rules.md: R7 (an exit counts at once, and silence only after a timeout) and R10 (outdated
+// reports are ignored).
 
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
@@ -13,30 +16,6 @@ import { AgentReports } from "./peers.ts";
 const ELECTION_TIMEOUT_MS = 1000;
 /** Part of the report of a standby that streams from node 1. */
 const STREAMING = { epoch: 1, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 };
-
-/** The report of an agent whose PostgreSQL is stopped. */
-function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
-  return {
-    id,
-    boot: "a",
-    sequence: 1,
-    pledge: 0,
-    incarnation: null,
-    state: "stopped",
-    role: "none",
-    sealed: 0,
-    position: null,
-    timeline: 0,
-    replayLsn: 0,
-    primary: null,
-    following: null,
-    needsClone: false,
-    readyForSwitchover: 0,
-    config: { version: 0, pendingRestart: [], fault: null },
-    trouble: null,
-    ...patch,
-  };
-}
 
 function startTracking(): { clock: ManualClock; reports: AgentReports } {
   const clock = manualClock();
@@ -55,12 +34,12 @@ function standbyAt(lsn: number, { silentMs = 0 } = {}): AgentReport {
   return report(2, { following: { ...STREAMING, silentMs }, position: { epoch: 1, lsn } });
 }
 
-/** The age of the last evidence that the primary can commit. */
+/** The time since the last sign that the primary can commit. */
 function sinceCommitMs(reports: AgentReports): number | undefined {
   return reports.observations().get(1)?.sinceCommitMs;
 }
 
-Deno.test("an agent is silent after an election timeout without a report (R7)", () => {
+Deno.test("an agent is silent after an election timeout without a report", () => {
   const { clock, reports } = startTracking();
   reports.record(report(2));
 
@@ -72,7 +51,7 @@ Deno.test("an agent is silent after an election timeout without a report (R7)", 
   assert(reports.isLost(2));
 });
 
-Deno.test("a silent agent is alive again with its next report (R7)", () => {
+Deno.test("a silent agent is alive again with its next report", () => {
   const { clock, reports } = startTracking();
   reports.record(report(2));
   clock.pass(ELECTION_TIMEOUT_MS);
@@ -86,7 +65,7 @@ Deno.test("a silent agent is alive again with its next report (R7)", () => {
 const PROCESS_DOWN = false;
 const PROCESS_UP = true;
 
-Deno.test("an agent is gone as soon as its process is found to be down (R7)", () => {
+Deno.test("an agent is gone as soon as its process is found to be down", () => {
   const { reports } = startTracking();
   reports.record(report(2));
 
@@ -95,7 +74,7 @@ Deno.test("an agent is gone as soon as its process is found to be down (R7)", ()
   assertEquals(reports.observations().get(2)?.agent, "gone");
 });
 
-Deno.test("an agent stays gone until it reports, even if a process listens at its address (R7)", () => {
+Deno.test("an agent stays gone until it reports, even if a process listens at its address", () => {
   const { clock, reports } = startTracking();
   reports.record(report(2));
   reports.presence(2, PROCESS_DOWN);
@@ -108,11 +87,12 @@ Deno.test("an agent stays gone until it reports, even if a process listens at it
 
   assertEquals(beforeReport?.agent, "gone");
   assertEquals(beforeReport?.silentMs, 700 + 100);
+  // Unlike `silentMs`, this restarts when a process appears at the address.
   assertEquals(beforeReport?.absentMs, 100);
   assertEquals(reports.observations().get(2)?.agent, "alive");
 });
 
-Deno.test("a delayed or duplicated report is ignored (R10)", () => {
+Deno.test("a delayed or duplicated report is ignored", () => {
   const { clock, reports } = startTracking();
   let notifications = 0;
   reports.listeners.push(() => notifications += 1);
@@ -128,7 +108,7 @@ Deno.test("a delayed or duplicated report is ignored (R10)", () => {
   assertEquals(notifications, 1);
 });
 
-Deno.test("a restarted agent begins a new sequence of reports (R10)", () => {
+Deno.test("a restarted agent begins a new sequence of reports", () => {
   const { reports } = startTracking();
   reports.record(report(2, { sequence: 5 }));
   const afterRestart = report(2, { boot: "restarted", sequence: 1 });
@@ -140,12 +120,13 @@ Deno.test("a restarted agent begins a new sequence of reports (R10)", () => {
 
 Deno.test("an agent that has never reported is lost after an election timeout", () => {
   const { clock, reports } = startTracking();
-  assert(!reports.isLost(9));
+  const neverHeardId = 9;
+  assert(!reports.isLost(neverHeardId));
 
   clock.pass(ELECTION_TIMEOUT_MS);
 
-  assert(reports.isLost(9));
-  assertEquals(reports.report(9), null);
+  assert(reports.isLost(neverHeardId));
+  assertEquals(reports.report(neverHeardId), null);
 });
 
 Deno.test("neither silence nor reports count before this node has started as a member", () => {
@@ -162,7 +143,7 @@ Deno.test("neither silence nor reports count before this node has started as a m
   assertEquals(reports.report(3), null);
 });
 
-Deno.test("CPU load on one node does not change the measured silence of another (R7)", () => {
+Deno.test("CPU load on one node does not change the measured silence of another", () => {
   const { clock, reports } = startTracking();
   reports.record(report(2));
   reports.record(report(3, { cpuWaitMs: 900 }));
@@ -183,8 +164,11 @@ Deno.test("the position that a primary repeats while it answers no query does no
 
   recordNext(reports, report(1, { primary: { ...primary, isUnresponsive: true }, position }));
 
+  // The positions are still equal, but the lag counts from the last report in which the primary answered.
   assertEquals(reports.behindMs(2), 60_000);
 });
+
+// A "change" is a report for which `record()` returns true, because it says something new about its node.
 
 Deno.test("the timings and the progress of a streaming standby are no change", () => {
   const { reports } = startTracking();
@@ -217,28 +201,31 @@ Deno.test("a repeated report is a change if it ends a silence", () => {
   assert(recordNext(reports, report(2)));
 });
 
+const SINCE_FIRST_PROBE_MS = 500;
+
 // A probe is a test commit by the primary's agent, and `probeLsn` is the LSN of the last one that succeeded.
+// Each of these reports follows one of a first probe at LSN 10.
 const PROBE_REPORTS = [
-  { name: "a new probe is", next: primaryReport({ probeLsn: 20 }), ageMs: 0 },
-  { name: "a repeated probe is no", next: primaryReport({ probeLsn: 10 }), ageMs: 500 },
+  { name: "a new probe is a", next: primaryReport({ probeLsn: 20 }), ageMs: 0 },
+  { name: "a repeated probe is no", next: primaryReport({ probeLsn: 10 }), ageMs: SINCE_FIRST_PROBE_MS },
   {
     name: "a probe of a primary that refuses logins is no",
     next: primaryReport({ probeLsn: 20 }, { loginsRefused: "58P01" }),
-    ageMs: 500,
+    ageMs: SINCE_FIRST_PROBE_MS,
   },
   {
     name: "a restart of the primary's agent is no",
     next: primaryReport({ probeLsn: 0 }, { boot: "restarted" }),
-    ageMs: 500,
+    ageMs: SINCE_FIRST_PROBE_MS,
   },
 ];
 
 for (const { name, next, ageMs } of PROBE_REPORTS) {
-  Deno.test(`${name} evidence of a commit`, () => {
+  Deno.test(`${name} sign of a commit`, () => {
     const { clock, reports } = startTracking();
     clock.pass(500);
     reports.record(primaryReport({ probeLsn: 10 }));
-    clock.pass(500);
+    clock.pass(SINCE_FIRST_PROBE_MS);
 
     recordNext(reports, next);
 
@@ -246,7 +233,7 @@ for (const { name, next, ageMs } of PROBE_REPORTS) {
   });
 }
 
-Deno.test("the first probe after a restart of the primary's agent is evidence of a commit", () => {
+Deno.test("the first probe after a restart of the primary's agent is a sign of a commit", () => {
   const { clock, reports } = startTracking();
   reports.record(primaryReport({ probeLsn: 20 }));
   recordNext(reports, primaryReport({ probeLsn: 0 }, { boot: "restarted" }));
@@ -257,7 +244,7 @@ Deno.test("the first probe after a restart of the primary's agent is evidence of
   assertEquals(sinceCommitMs(reports), 0);
 });
 
-Deno.test("while the primary's agent is silent, a standby's stream is evidence of a commit only with new WAL", () => {
+Deno.test("while the primary's agent is silent, a standby's stream is a sign of a commit only with new WAL", () => {
   const { clock, reports } = startTracking();
   reports.record(primaryReport());
   const ageAfterSecond = (standby: AgentReport): number | undefined => {
@@ -283,7 +270,10 @@ function reportProgress(clock: ManualClock, reports: AgentReports, lsns: readonl
   }
 }
 
-/** Node 2 was frozen at LSN 100, and has just resumed. The primary's agent has been silent since the freeze began. */
+/**
+ * Node 2 was frozen at LSN 100 for `FREEZE_MS`, and has just resumed. The primary's agent has been silent since the
+ * freeze began. If only the WAL receiver was frozen, node 2 has kept reporting every 5 s.
+ */
 function resumeAfterFreeze(frozen: "node" | "WAL receiver"): ReturnType<typeof startTracking> {
   const { clock, reports } = startTracking();
   reports.record(primaryReport());
@@ -298,7 +288,7 @@ function resumeAfterFreeze(frozen: "node" | "WAL receiver"): ReturnType<typeof s
 }
 
 for (const frozen of ["node", "WAL receiver"] as const) {
-  Deno.test(`the backlog that a frozen ${frozen} processes when it resumes is no evidence of a commit`, () => {
+  Deno.test(`the backlog that a frozen ${frozen} processes when it resumes is no sign of a commit`, () => {
     const { clock, reports } = resumeAfterFreeze(frozen);
 
     reportProgress(clock, reports, [200, 300]);
@@ -306,11 +296,36 @@ for (const frozen of ["node", "WAL receiver"] as const) {
     assertEquals(sinceCommitMs(reports), FREEZE_MS + 2 * REPORT_INTERVAL_MS);
   });
 
-  Deno.test(`WAL that still arrives two seconds after a frozen ${frozen} has resumed is evidence of a commit`, () => {
+  Deno.test(`WAL that still arrives two seconds after a frozen ${frozen} has resumed is a sign of a commit`, () => {
     const { clock, reports } = resumeAfterFreeze(frozen);
 
+    // Eight reports, 250 ms apart. WAL counts as backlog for two election timeouts.
     reportProgress(clock, reports, [200, 300, 400, 401, 402, 403, 404, 405]);
 
     assertEquals(sinceCommitMs(reports), 0);
   });
+}
+
+/** The report of an agent whose PostgreSQL is stopped. */
+function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
+  return {
+    id,
+    boot: "a",
+    sequence: 1,
+    pledge: 0,
+    incarnation: null,
+    state: "stopped",
+    role: "none",
+    sealed: 0,
+    position: null,
+    timeline: 0,
+    replayLsn: 0,
+    primary: null,
+    following: null,
+    needsClone: false,
+    readyForSwitchover: 0,
+    config: { version: 0, pendingRestart: [], fault: null },
+    trouble: null,
+    ...patch,
+  };
 }

@@ -1,3 +1,6 @@
+// Tests how a node applies a new version of the cluster's PostgreSQL parameters. `reconcile()` is called repeatedly: it
+// writes the configuration files, and has the server reload them if they may have changed.
+
 import { assertEquals, assertRejects } from "@std/assert";
 import type { Context } from "../core/context.ts";
 import { ClusterParameters } from "./parameters.ts";

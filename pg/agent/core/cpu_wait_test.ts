@@ -4,19 +4,16 @@ import { CpuWait } from "./cpu_wait.ts";
 
 const FAILED_READING = 0;
 
-/** The longest wait for a CPU that is derived from these readings of the kernel's cumulative wait time. */
-function worstWaitAfter(totalsMs: readonly number[]): number {
+Deno.test("CpuWait measures a wait only between two consecutive valid readings", () => {
+  // A reading is the total time for which the process has waited for a CPU, so a wait is the difference of two.
+  const readingsMs = [9000, FAILED_READING, 9010, 9015];
   const machine = { cpuWaitMs: () => 0 };
   const wait = new CpuWait({ nowMs: 0, machine } as Context);
-  for (const totalMs of totalsMs) {
+
+  for (const totalMs of readingsMs) {
     machine.cpuWaitMs = () => totalMs;
     wait.measureAgent();
   }
-  return wait.worstMs;
-}
 
-Deno.test("CpuWait measures a wait only between two consecutive valid readings", () => {
-  const worstMs = worstWaitAfter([9000, FAILED_READING, 9010, 9015]);
-
-  assertEquals(worstMs, 9015 - 9010);
+  assertEquals(wait.worstMs, 9015 - 9010);
 });

@@ -2,6 +2,8 @@
 //
 // An epoch is the term of one primary. A pledge is a node's promise to follow no older epoch. An incarnation is the
 // random ID of a data directory.
+//
+// Rule R12 in docs/internals/rules.md: a pledge must be on disk before the node acts on it.
 
 import { assert, assertEquals, assertGreaterOrEqual } from "@std/assert";
 import { join } from "node:path";
@@ -14,14 +16,15 @@ function openStore(directory: string): Promise<Store> {
   return Store.open(localMachine(directory));
 }
 
-Deno.test("loadDurableState() returns the empty state for a new directory (R12)", () =>
+Deno.test("loadDurableState() returns the empty state for a new directory", () =>
   withTempDirectory(async (directory) => {
     assertEquals(await loadDurableState(directory), EMPTY_DURABLE_STATE);
   }));
 
-Deno.test("loadDurableState() returns the state as it was saved (R12)", () =>
+Deno.test("loadDurableState() returns the state as it was saved", () =>
   withTempDirectory(async (directory) => {
     const store = await openStore(directory);
+    // The values are arbitrary.
     const saved = {
       ...EMPTY_DURABLE_STATE,
       pledge: 7,
@@ -36,6 +39,7 @@ Deno.test("loadDurableState() returns the state as it was saved (R12)", () =>
     assertEquals(await loadDurableState(directory), saved);
   }));
 
+// `isManaged()` tells whether an agent has managed the data directory before.
 const MANAGED_STATES = [
   { name: "is false if the agent has saved nothing of substance", saved: {}, expected: false },
   { name: "is true once the agent has pledged", saved: { pledge: 1 }, expected: true },

@@ -1,3 +1,5 @@
+// `RecentPeak` tracks the highest recent sample of a duration. `record()` takes the current time, and then the sample.
+
 import { assertEquals } from "@std/assert";
 import { RecentPeak } from "./timing.ts";
 

@@ -7,6 +7,7 @@ import { isDiskFull } from "../../policy/mod.ts";
 import type { Context } from "../core/context.ts";
 import { DiskMonitor } from "./disk_monitor.ts";
 
+/** Plenty, so that only the inodes decide. */
 const FREE_BYTES = 100 * 1024 ** 3;
 
 /** A monitor that has taken one sample. Its stubbed context stops it at its first pause. */
@@ -31,6 +32,7 @@ Deno.test("a disk without inodes is full although it has free bytes", async () =
 });
 
 Deno.test("a disk that is about to run out of inodes is not full, but has no space for a takeover", async () => {
+  // A disk is full with fewer than 16 free inodes, and 100 is between that and 128.
   const monitor = await sampledMonitor({ freeBytes: FREE_BYTES, freeInodes: 100 });
 
   assertEquals(isDiskFull(monitor.latestFreeBytes), false);

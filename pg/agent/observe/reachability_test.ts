@@ -1,5 +1,8 @@
 // Tests how a node pings the PostgreSQL ports of the other nodes, and which of them it reports as unreachable. It does
 // so once their pings have failed for 4 s. Node 1 is the primary.
+//
+// Each node sends the others a report. Its `connectedMs` has the age of the last successful ping of each node, by ID.
+// `report(id)` is that of a streaming standby that reaches all nodes, and `primaryReport()` that of such a primary.
 
 import { setImmediate } from "node:timers/promises";
 import { assertEquals } from "@std/assert";
@@ -23,41 +26,13 @@ interface Scenario {
   readonly isFailingOver?: boolean;
 }
 
-/** Runs rounds of pings in a stubbed context, and returns the node's report after each. */
-async function runPings(
-  { localId, rounds, roundMs = 2500, others, ping, extraMs = 0, isFailingOver }: Scenario,
-): Promise<NetworkReport[]> {
-  const scope = new Scope();
-  const reports: NetworkReport[] = [];
-  const members = membersById(member(localId), ...others(1).map(({ id }) => member(id)));
-  let round = 0;
-  const context = {
-    scope,
-    clock: systemClock(),
-    get nowMs(): number {
-      return round * roundMs;
-    },
-    options: { id: localId },
-    state: isFailingOver ? sealingState({ members }) : openState({ members }),
-    pause(): void {
-      if (round > 0) reports.push(reachability.report());
-      round += 1;
-      if (round > rounds) scope.abort();
-    },
-    ports: { reportOf: (wanted: number) => others(round).find(({ id }) => id === wanted) },
-    machine: { ping: ({ id }: { id: number }) => ping(id, round, reachability) },
-  };
-  const reachability: Reachability = new Reachability(context as unknown as Context, { extraMs });
-  await reachability.checkUntilStopped();
-  return reports;
-}
-
 function answerIf(answers: boolean | undefined): Promise<void> {
   return answers ? Promise.resolve() : Promise.reject(new Error("Timeout"));
 }
 
 type StandbyRound = { state: AgentReport["state"]; answers: boolean };
 
+/** Two such rounds are 5 s apart, which is enough for a report. */
 const BLOCKED: StandbyRound = { state: "streaming", answers: false };
 
 /** The standbys that the primary reports after rounds of 5 s, in each of which node 2 behaves as given. */
@@ -95,6 +70,7 @@ Deno.test("a blocked standby stays reported during a failover until it answers",
 });
 
 Deno.test("a node that is short of CPU time waits longer before it reports a standby", async () => {
+  // It waits for 4 + 5 s. The pings have failed for 5 s in the second round, and for 10 s in the third.
   assertEquals(await unreachableAfter([BLOCKED, BLOCKED], { extraMs: 5000 }), undefined);
   assertEquals(await unreachableAfter([BLOCKED, BLOCKED, BLOCKED], { extraMs: 5000 }), [2]);
 });
@@ -107,6 +83,7 @@ Deno.test("a successful ping is reported while the ping of another standby still
     rounds: 1,
     others: () => [report(2), report(3)],
     async ping(id, _round, reachability): Promise<void> {
+      // Node 2 answers at once. The report is taken after that, from within the ping of node 3.
       if (id === 2) return;
       await setImmediate();
       reportDuringPing = reachability.report();
@@ -124,6 +101,7 @@ async function reportOf(
   const reports = await runPings({
     localId,
     rounds: 3,
+    roundMs: 2500,
     others: () => others,
     ping: (id) => answerIf(reaches.includes(id)),
   });
@@ -148,6 +126,7 @@ Deno.test("a standby does not report a primary that answers", async () => {
 });
 
 Deno.test("a node that reaches nobody reports no standby that another node reaches", async () => {
+  // The other nodes reach everyone, so the fault must be with this one.
   const ofPrimary = await reportOf(1, { reaches: [], others: [report(2), report(3)] });
   const ofStandby = await reportOf(2, { reaches: [], others: [primaryReport(), report(3)] });
 
@@ -188,7 +167,7 @@ Deno.test("a standby that loses all connections at once never reports another st
   for (const firstFailingRound of [3, 4]) {
     const reports = await runPings({
       localId: 2,
-      rounds: 9,
+      rounds: 9, // Of 2.5 s each, so the pings fail for far longer than 4 s.
       others: () => [primaryReport(), report(3)],
       ping: (_id, round) => answerIf(round < firstFailingRound),
     });
@@ -196,3 +175,32 @@ Deno.test("a standby that loses all connections at once never reports another st
     assertEquals(reports.flatMap(({ unreachable }) => unreachable ?? []), []);
   }
 });
+
+/** Runs rounds of pings in a stubbed context, and returns the node's report after each. */
+async function runPings(
+  { localId, rounds, roundMs = 2500, others, ping, extraMs = 0, isFailingOver }: Scenario,
+): Promise<NetworkReport[]> {
+  const scope = new Scope();
+  const reports: NetworkReport[] = [];
+  const members = membersById(member(localId), ...others(1).map(({ id }) => member(id)));
+  let round = 0;
+  const context = {
+    scope,
+    clock: systemClock(),
+    get nowMs(): number {
+      return round * roundMs;
+    },
+    options: { id: localId },
+    state: isFailingOver ? sealingState({ members }) : openState({ members }),
+    pause(): void {
+      if (round > 0) reports.push(reachability.report());
+      round += 1;
+      if (round > rounds) scope.abort();
+    },
+    ports: { reportOf: (wanted: number) => others(round).find(({ id }) => id === wanted) },
+    machine: { ping: ({ id }: { id: number }) => ping(id, round, reachability) },
+  };
+  const reachability: Reachability = new Reachability(context as unknown as Context, { extraMs });
+  await reachability.checkUntilStopped();
+  return reports;
+}

@@ -1,5 +1,9 @@
 // Tests how pgraft observes a standby, with stubs in place of PostgreSQL. The standby has been chosen as the next
 // primary. While it answers no query, it is observed "from outside", by its processes and files.
+//
+// Until the promotion is complete, the node must keep returning its last observation from before it.
+//
+// Rules in docs/internals/rules.md: R19 (the order of the steps of a promotion) and R41 (a standby can always rejoin).
 
 import { assertEquals } from "@std/assert";
 import type { OutsideView, ServerObservation } from "../../instance/mod.ts";
@@ -13,6 +17,7 @@ const POSTMASTER_PID = 77;
 const PROMOTED_WAL_END = { lsn: 200, timeline: 6, isShort: false };
 /** The last observation: a standby on timeline 2 whose WAL receiver is stopped. */
 const BEFORE_PROMOTION = cutStandby();
+/** What the processes and files show: a standby without a WAL receiver. */
 const OUTSIDE: OutsideView = {
   state: "standby",
   isInStandbyMode: true,
@@ -57,7 +62,7 @@ async function isStreaming({ replayLsn, oldestLsn }: { replayLsn: number; oldest
   return streaming;
 }
 
-Deno.test("an observation that races with a promotion does not show the new timeline on a standby (R19)", async () => {
+Deno.test("an observation that races with a promotion does not show the new timeline on a standby", async () => {
   const { standby } = createStandby(async () => {
     // The promotion begins in the middle of the observation.
     await standby.beginPromotion(BEFORE_PROMOTION);
@@ -69,7 +74,7 @@ Deno.test("an observation that races with a promotion does not show the new time
   assertEquals(observed, BEFORE_PROMOTION);
 });
 
-Deno.test("a promotion stays hidden after the server briefly appeared to be starting (R19)", async () => {
+Deno.test("a promotion stays hidden after the server briefly appeared to be starting", async () => {
   const { standby, context } = createStandby(() => Promise.resolve(PROMOTED_WAL_END));
   await standby.beginPromotion(BEFORE_PROMOTION);
   context.server = { kind: "starting" };
@@ -79,7 +84,7 @@ Deno.test("a promotion stays hidden after the server briefly appeared to be star
   assertEquals(observed, BEFORE_PROMOTION);
 });
 
-Deno.test("a standby counts as streaming only if its upstream still has the WAL that it needs (R41)", async () => {
+Deno.test("a standby counts as streaming only if its upstream still has the WAL that it needs", async () => {
   assertEquals(await isStreaming({ replayLsn: 499, oldestLsn: 500 }), false);
   assertEquals(await isStreaming({ replayLsn: 500, oldestLsn: 500 }), true);
 });

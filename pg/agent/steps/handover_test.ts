@@ -1,4 +1,7 @@
 // Tests the switchover that a primary requests when its node is shut down.
+//
+// It is an ordinary switchover (rule R32 in docs/internals/rules.md), so it needs a standby that streams. The primary
+// waits for one for up to `SWITCHOVER.reconnectMs`, which is 5 s.
 
 import { assertEquals } from "@std/assert";
 import { type Clock, systemClock } from "../../../base/mod.ts";
@@ -43,13 +46,13 @@ async function stopPrimary(
   return { proposal: proposed[0], waitedMs: nowMs };
 }
 
-Deno.test("a stopping primary switches over once its standbys have reconnected (R32)", async () => {
+Deno.test("a stopping primary switches over once its standbys have reconnected", async () => {
   const { proposal } = await stopPrimary({ standbys: DISCONNECTED, streamAtMs: 1000 });
 
   assertEquals(proposal, "switchover");
 });
 
-Deno.test("a stopping primary switches over once its standbys have started (R32)", async () => {
+Deno.test("a stopping primary switches over once its standbys have started", async () => {
   const { proposal } = await stopPrimary({
     standbys: { ...DISCONNECTED, state: "starting", role: "none" },
     streamAtMs: 1000,

@@ -30,29 +30,26 @@ function stateAfter(...events: readonly RejoinEvent[]): RejoinState {
 
 const EPOCH = 1;
 const AT_ONCE = -Infinity;
+/** The delay after the first failure of a job. */
+const RETRY_MS = 100;
+/** The same for a clone that has begun to copy, and so has put load on its source. */
+const COSTLY_RETRY_MS = 1000;
 
 function retryAfter(...events: readonly RejoinEvent[]): { failedClones: number; retryAtMs: number } {
   const { clones, retryAtMs } = failedJobsIn(stateAfter(...events), EPOCH);
   return { failedClones: clones, retryAtMs };
 }
 
-/** For how long the archive counts as stalled after a read that follows two identical ones, which count as 1 s. */
-function stalledMsAfterThirdRead(read: { fromLsn: number; hasFailed?: boolean; tookMs?: number }): number {
-  const { activity } = stateAfter(FETCHED, FETCHED, { ...FETCHED, ...read });
-  assert(activity.kind === "fetching");
-  return activity.stalledMs;
-}
-
 Deno.test("a clone that fails before it has copied anything is retried soon", () => {
-  assertEquals(retryAfter(CLONE, FAILED), { failedClones: 1, retryAtMs: 100 });
+  assertEquals(retryAfter(CLONE, FAILED), { failedClones: 1, retryAtMs: RETRY_MS });
 });
 
 Deno.test("a clone that fails after it has begun to copy is retried later", () => {
-  assertEquals(retryAfter(CLONE, COPIED, FAILED), { failedClones: 1, retryAtMs: 1000 });
+  assertEquals(retryAfter(CLONE, COPIED, FAILED), { failedClones: 1, retryAtMs: COSTLY_RETRY_MS });
 });
 
 Deno.test("failed rewinds double the delay without counting as failed clones", () => {
-  assertEquals(retryAfter(REWIND, FAILED, REWIND, FAILED), { failedClones: 0, retryAtMs: 200 });
+  assertEquals(retryAfter(REWIND, FAILED, REWIND, FAILED), { failedClones: 0, retryAtMs: 2 * RETRY_MS });
 });
 
 Deno.test("a reinit ends the backoff", () => {
@@ -102,15 +99,28 @@ Deno.test("a job cannot finish before it has started", () => {
   assertThrows(() => stateAfter(FINISHED), InvariantError);
 });
 
-Deno.test("a read from the archive that advances ends a stall, however slow it is (R41)", () => {
+// A standby is cloned once its reads from the archive have stalled for too long, so that it can always rejoin (rule R41
+// in docs/internals/rules.md).
+
+/** A read without progress counts as at least this long. */
+const MIN_STALL_MS = 1000;
+
+/** The length of the stall after a read that follows two from LSN 100, of which the second has added `MIN_STALL_MS`. */
+function stalledMsAfterThirdRead(read: { fromLsn: number; hasFailed?: boolean; tookMs?: number }): number {
+  const { activity } = stateAfter(FETCHED, FETCHED, { ...FETCHED, ...read });
+  assert(activity.kind === "fetching");
+  return activity.stalledMs;
+}
+
+Deno.test("a read from the archive that advances ends a stall, however slow it is", () => {
   assertEquals(stalledMsAfterThirdRead({ fromLsn: 150, tookMs: 50_000 }), 0);
 });
 
-Deno.test("a read from the archive that repeats the last one or fails at once adds a second to a stall (R41)", () => {
-  assertEquals(stalledMsAfterThirdRead({ fromLsn: FETCHED.fromLsn }), 2000);
-  assertEquals(stalledMsAfterThirdRead({ fromLsn: 150, hasFailed: true }), 2000);
+Deno.test("a read from the archive that repeats the last one or fails at once adds a second to a stall", () => {
+  assertEquals(stalledMsAfterThirdRead({ fromLsn: FETCHED.fromLsn }), 2 * MIN_STALL_MS);
+  assertEquals(stalledMsAfterThirdRead({ fromLsn: 150, hasFailed: true }), 2 * MIN_STALL_MS);
 });
 
-Deno.test("a read from the archive that times out adds its whole duration to a stall (R41)", () => {
-  assertEquals(stalledMsAfterThirdRead({ fromLsn: 150, hasFailed: true, tookMs: 60_000 }), 61_000);
+Deno.test("a read from the archive that times out adds its whole duration to a stall", () => {
+  assertEquals(stalledMsAfterThirdRead({ fromLsn: 150, hasFailed: true, tookMs: 60_000 }), MIN_STALL_MS + 60_000);
 });

@@ -23,25 +23,7 @@ interface FakeNode {
   outcomes: ("done" | "failed")[];
 }
 
-/** Stubs the context of node 2, which has been given a task. */
-function createNode(task: typeof REINIT | typeof RESTART): { node: FakeNode; context: Context } {
-  const node: FakeNode = { nowMs: 0, server: { kind: "standby" }, view: { rendered: { hba: "closed" } }, outcomes: [] };
-  const propose = (command: ClusterCommand): void => {
-    assert(command.type === "fulfil");
-    node.outcomes.push(command.outcome.done ? "done" : "failed");
-  };
-  const context = Object.assign(node, {
-    state: patchMember(openState(), 2, { ...present(openState().members.get(2), "node 2"), task }),
-    isUp: true,
-    saved: {},
-    options: { id: 2 },
-    ports: { propose, wallMs: () => 0, areSessionsHeld: () => true },
-    waker: { wake: () => {} },
-    log: () => {},
-  });
-  return { node, context: context as unknown as Context };
-}
-
+/** Runs the first step of a reinit. `jobs.mustClone` says whether the node is going to replace its data. */
 async function beginReinit(): Promise<{ node: FakeNode; tasks: OperatorTasks; jobs: Jobs }> {
   const { node, context } = createNode(REINIT);
   const jobs = new Jobs(context, new RejoinTracker(context), {} as JobParts);
@@ -98,6 +80,7 @@ Deno.test("a restart is done when the standby admits clients", async () => {
 
 Deno.test("a restart is done after a minute even if the standby admits no clients", async () => {
   const { node, tasks } = await beginRestart();
+  // This step starts the wait for clients, which is limited to 10 s.
   await tasks.runTask(RESTART);
 
   node.nowMs = 60_000;
@@ -105,3 +88,22 @@ Deno.test("a restart is done after a minute even if the standby admits no client
 
   assertEquals(node.outcomes, ["done"]);
 });
+
+/** Stubs the context of node 2, which has been given a task. */
+function createNode(task: typeof REINIT | typeof RESTART): { node: FakeNode; context: Context } {
+  const node: FakeNode = { nowMs: 0, server: { kind: "standby" }, view: { rendered: { hba: "closed" } }, outcomes: [] };
+  const propose = (command: ClusterCommand): void => {
+    assert(command.type === "fulfil");
+    node.outcomes.push(command.outcome.done ? "done" : "failed");
+  };
+  const context = Object.assign(node, {
+    state: patchMember(openState(), 2, { ...present(openState().members.get(2), "node 2"), task }),
+    isUp: true,
+    saved: {},
+    options: { id: 2 },
+    ports: { propose, wallMs: () => 0, areSessionsHeld: () => true },
+    waker: { wake: () => {} },
+    log: () => {},
+  });
+  return { node, context: context as unknown as Context };
+}
