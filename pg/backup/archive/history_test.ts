@@ -38,6 +38,10 @@ Deno.test("timelineOfSegment() assigns the segment with a fork to the new timeli
   assertEquals(timelines, [1, 2, 2, 12]);
 });
 
+/**
+ * Each is compared with `HISTORY`, which leaves timeline 1 at 0/180 and timeline 2 at 0/300. A line of a history file
+ * has an ancestor, and the LSN at which the history leaves it.
+ */
 const OTHER_HISTORIES = [
   { name: "is unlimited for the same history", timeline: 12, file: "1 0/180\n2 0/300", sharedLsn: Infinity },
   { name: "ends where a history leaves its ancestor", timeline: 2, file: "1 0/180", sharedLsn: 0x300 },

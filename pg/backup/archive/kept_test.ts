@@ -1,4 +1,7 @@
 // Tests the marks in the backup repository that say which backups an operator keeps permanently.
+//
+// The first argument of `sampleBackup()` is the day of the backup. `sampleArchive()` is the state of the archive in the
+// cluster, which `updateKeptMarks()` copies to the repository.
 
 import { assertEquals } from "@std/assert";
 import { addSampleBackup, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";

@@ -1,7 +1,7 @@
 // Tests the rotation of backup encryption keys. A "ring" is the cluster's list of keys, whose last one is active. The
 // tests write it as one letter per key. `assertWording()` compares a text with its snapshot.
 
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import {
   backupDay,
@@ -19,6 +19,7 @@ import { type ArchiveCommand, type ArchiveState, type BackupKey, NO_ARCHIVE } fr
 
 const assertWording = wordingOf(import.meta.url);
 
+/** The Raft log entry of each command. Its values decide nothing here. */
 const LOG_ENTRY = { index: 1, openEpoch: 2 };
 const NODE_IDS = [1, 2];
 /** A healthy archive with the key "a", and the backup "0" from day 0. No node encrypts yet. */
@@ -28,6 +29,7 @@ const STATE: ArchiveState = {
   archive: sampleArchive(),
   targets: { 1: usableRepositoryReport(), 2: usableRepositoryReport() },
 };
+/** Makes "b" the active key, which retires "a". */
 const ROTATE: ArchiveCommand = { type: "keys", keys: keysOf("b"), replaces: true, atMs: 1 };
 
 function keysOf(ids: string): BackupKey[] {
@@ -43,6 +45,7 @@ function healthProblemsOf(state: ArchiveState): string {
   return health.problems.map(({ text }) => text).join();
 }
 
+/** `keys` are merged into `ring`. `replaces` is set in a rotation, which asks for a new active key. */
 const MERGES = [
   { name: "fills an empty ring", ring: "", keys: "ab", replaces: false, expected: "ab" },
   { name: "adds an unrelated key as an old one", ring: "a", keys: "b", replaces: false, expected: "ba" },
@@ -63,17 +66,24 @@ Deno.test("a key rotation discards the running backup", () => {
 
   const state = applyCommands({ ...STATE, archive: sampleArchive({ jobs: [job] }) }, ROTATE);
 
+  // `garbage` lists the backups whose objects are to be removed.
   assertEquals(state.archive?.garbage, [job.id]);
 });
 
 Deno.test("a key rotation makes a full backup due before the next scheduled one", () => {
   const archive = present(applyCommands(STATE, ROTATE).archive, "an archive");
 
+  // The sample policy takes one backup a day, so none would be due before day 1.
   assertEquals(dueBackupTask(archive, SAMPLE_BACKUP_POLICY, backupDay(0.5)), { kind: "full", name: null });
 });
 
 Deno.test("after a key rotation, the health asks for a backup with the new key", async (t) => {
-  await assertWording(t, healthProblemsOf(applyCommands(STATE, ROTATE)));
+  const rotated = applyCommands(STATE, ROTATE);
+
+  const problems = healthProblemsOf(rotated);
+
+  assertStringIncludes(problems, "Waiting for the first base backup with the new key");
+  await assertWording(t, problems);
 });
 
 Deno.test("a test restore of a backup with a retired key is refused", async (t) => {
@@ -86,9 +96,11 @@ Deno.test("a test restore of a backup with a retired key is refused", async (t) 
   );
 
   assert(result.kind === "refused");
+  assertStringIncludes(result.why, "Backup 0 uses a retired backup key");
   await assertWording(t, result.why);
 });
 
+/** Node 2 reports that it encrypts what it uploads. */
 const START_ENCRYPTING: ArchiveCommand = {
   type: "target",
   member: 2,

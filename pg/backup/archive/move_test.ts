@@ -1,7 +1,7 @@
 // Tests the move of an archive to a copy of its backup repository, which may be outdated.
 //
-// A cluster proves that it owns the archive by writing a chain of numbered "claims" to the repository (R50). It holds
-// the archive while the last one is its own. A sample backup has its day as its ID.
+// A cluster proves that it owns the archive by writing a chain of numbered "claims" to the repository (rule R50 in
+// docs/internals/rules.md). It holds the archive while the last one is its own. A sample backup has its day as its ID.
 
 import { assertEquals } from "@std/assert";
 import {
@@ -16,7 +16,7 @@ import { backupKeys, claimKey, listClaims } from "./layout.ts";
 import { prepareMove } from "./move.ts";
 import type { ObjectStore } from "./object_store.ts";
 
-/** Backup 0 and the first three claims have expired. */
+/** The cluster is at claim 6, and retains backups 1 and 2. It has deleted backup 0 and the claims 1 to 3. */
 const ARCHIVE = sampleArchive({
   backups: [sampleBackup(1), sampleBackup(2)],
   claim: { number: 6, nonce: "ours" },
@@ -37,11 +37,11 @@ Deno.test("prepareMove() returns the expired backups and claims that the copy st
 
   const leftovers = await prepareMove(copy, ARCHIVE);
 
-  // Of the claims, only number 1 is gone from the copy.
+  // Backup 0 is still to be deleted there. The copy begins with claim 2, so only claims up to 1 count as deleted.
   assertEquals(leftovers, { garbage: ["0"], expiredClaims: 1 });
 });
 
-Deno.test("prepareMove() makes the cluster hold the archive in an outdated copy (R50)", async () => {
+Deno.test("prepareMove() makes the cluster hold the archive in an outdated copy", async () => {
   const copy = await copyWith({ backups: [0, 1], claims: [2] });
 
   await prepareMove(copy, ARCHIVE);
@@ -49,15 +49,17 @@ Deno.test("prepareMove() makes the cluster hold the archive in an outdated copy 
   assertEquals(await checkClaim(copy, ARCHIVE.claim), "held");
 });
 
-Deno.test("after prepareMove(), no earlier snapshot of the cluster holds the archive (R50)", async () => {
+Deno.test("after prepareMove(), no earlier snapshot of the cluster holds the archive", async () => {
   const copy = await copyWith({ backups: [0, 1], claims: [2] });
 
   await prepareMove(copy, ARCHIVE);
 
+  // A disk snapshot of the cluster is at one of the claims from the copy's last to the one before the current.
   for (const number of [2, 3, 4, 5]) assertEquals(await checkClaim(copy, { number, nonce: "earlier" }), "lost");
 });
 
-Deno.test("prepareMove() does not take the archive from a cluster with the same or a later claim (R50)", async () => {
+Deno.test("prepareMove() does not take the archive from a cluster with the same or a later claim", async () => {
+  // The claims of the copy have another nonce than the cluster's claim 6.
   for (const claims of [[4, 5, 6], [20, 21]]) {
     const copy = await copyWith({ backups: [1], claims });
 
@@ -69,6 +71,7 @@ Deno.test("prepareMove() does not take the archive from a cluster with the same 
 });
 
 Deno.test("prepareMove() rejects a copy without the oldest retained backup, and writes no claim", async () => {
+  // The oldest retained backup is number 1.
   for (const backups of [[0], []]) {
     const copy = await copyWith({ backups, claims: [2] });
 

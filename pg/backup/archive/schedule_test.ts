@@ -6,8 +6,10 @@
 // `POLICY` takes a backup each day, and a full backup and a test restore each Sunday. It retains two full backups, and
 // a recovery window of 14 days. A "kept" backup was marked by an operator. An "abandoned" one is on a timeline that a
 // failover has left. To "trim" a backup is to keep it without later WAL, which makes it "standalone".
+//
+// `assertWording()` compares a whole text with its snapshot.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { numbersBetween, present } from "../../../base/mod.ts";
 import {
   backupDay,
@@ -65,6 +67,7 @@ Deno.test("nothing is due while a job runs", () => {
 Deno.test("a failed backup is retried after a delay", () => {
   const failedOnDay1 = { jobs: [sampleBackupJob("full", backupDay(1))] };
 
+  // The delay is 10 s, and 0.001 days are 86 s. It is Monday, so the new backup is incremental.
   assertEquals(dueOn(1, failedOnDay1), null);
   assertEquals(dueOn(1.001, failedOnDay1), "incremental");
 });
@@ -72,6 +75,7 @@ Deno.test("a failed backup is retried after a delay", () => {
 const TEST_FAILED_ON_DAY_0 = { jobs: [sampleBackupJob("test", backupDay(0))], tested: null };
 
 Deno.test("a failed test restore is retried after a delay", () => {
+  // The delay is 10 minutes. These times are 86 s and 2.4 hours after the failure.
   assertEquals(dueOn(0.001, TEST_FAILED_ON_DAY_0), null);
   assertEquals(dueOn(0.1, TEST_FAILED_ON_DAY_0), "test");
 });
@@ -81,6 +85,7 @@ Deno.test("a failing test restore does not hold up the next backup", () => {
 });
 
 Deno.test("a full backup is due at once if WAL after the newest backup is missing or damaged", () => {
+  // Backup 0 ends at LSN 20.
   assertEquals(dueOn(0.5, { gaps: [{ fromLsn: 50, toLsn: 60, afterMs: 0, why: "" }] }), "full");
   assertEquals(dueOn(0.5, { damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "" }] }), "full");
 });
@@ -94,6 +99,7 @@ Deno.test("a full backup is due at once if the newest backup is damaged, althoug
 });
 
 Deno.test("a backup that is dated in the future does not stop the schedule", () => {
+  // That backup is in another week than day 1, so this week still lacks its full backup.
   assertEquals(dueOn(1, { backups: [sampleBackup(30)] }), "full");
 });
 
@@ -134,10 +140,12 @@ Deno.test("all but two full backups expire before the recovery window", () => {
 });
 
 Deno.test("the last backup before the recovery window stays", () => {
+  // A recovery to day 16, where the window begins, needs backup 15.
   assertEquals(expiryOf(fullBackups(0, 15, 17, 18, 19)), { type: "delete", ids: ["0"] });
 });
 
 Deno.test("the parent of a retained backup stays", () => {
+  // Backup 2 is the last one before the recovery window.
   const backups = [...fullBackups(0, 1), INCREMENTAL_ON_BACKUP_1, ...fullBackups(20, 21)];
 
   assertEquals(expiryOf(backups), { type: "delete", ids: ["0"] });
@@ -197,11 +205,15 @@ Deno.test("an incomplete monthly backup stays beside the first intact one of its
   });
   const policy = { ...POLICY, keepForMs: 0, keepFull: 1, keepMonthly: 12 };
 
+  // December keeps -20 and -15. Backup 20 is the first of January, and 21 the newest.
   assertEquals(dueExpiry(archive, policy, backupDay(22)), { type: "delete", ids: ["-10"] });
 });
 
+/** The day on which the clock is wrong. It is arbitrary. */
 const WRONG_DAY = 70;
+const RECOVERY_WINDOW_DAYS = 14;
 const CLOCK_ERRORS_IN_DAYS = [0, 730, 20, 3, -3, -20, -730];
+/** The days of the first backups in January, February, March and April. */
 const FIRST_DAYS_OF_MONTHS = [0, 29, 57, 88];
 
 /** Applies retention steps until none is due. Monthly backups stay for a year. */
@@ -228,7 +240,7 @@ Deno.test("a clock that is wrong during one backup expires no backup early", () 
   for (const errorDays of CLOCK_ERRORS_IN_DAYS) {
     for (const [today, retained] of retainedAfterEachDay(errorDays).entries()) {
       const required = [...numbersBetween(0, today + 1)].filter((day) =>
-        day >= today - 14 || FIRST_DAYS_OF_MONTHS.includes(day)
+        day >= today - RECOVERY_WINDOW_DAYS || FIRST_DAYS_OF_MONTHS.includes(day)
       );
       const lost = required.filter((day) => !retained.includes(day));
 
@@ -238,6 +250,7 @@ Deno.test("a clock that is wrong during one backup expires no backup early", () 
 });
 
 Deno.test("a clock that is wrong during one backup does not stop retention", () => {
+  // The last day is 109, so this leaves out the recovery window and a few days before it.
   const firstRecentDay = 90;
   // The wrong date may pass for another month, which retains that backup and the next.
   const excused = [WRONG_DAY, WRONG_DAY + 1];
@@ -260,6 +273,7 @@ Deno.test("a clock that is ahead during one backup does not expire the archive f
 });
 
 const REPOSITORY_ID = "m";
+/** Each node reports `POLICY`, except for these settings. An interval of 0 means never. */
 const NODES_WITH_DIFFERENT_POLICIES = {
   ...NO_ARCHIVE,
   targets: {
@@ -270,6 +284,7 @@ const NODES_WITH_DIFFERENT_POLICIES = {
 };
 
 Deno.test("commonBackupPolicy() takes the safest settings of the given nodes", () => {
+  // The shortest interval and the longest retention win. Node 3 is not among the given nodes.
   assertEquals(commonBackupPolicy(NODES_WITH_DIFFERENT_POLICIES, [1, 2]), {
     ...POLICY,
     keepFull: 5,
@@ -306,11 +321,13 @@ function formerExpiresOn(
 }
 
 Deno.test("a former archive expires once the recovery window begins after the first new backup", () => {
+  // The first new backup is from day 2, and the window is 14 days long.
   assertEquals(formerExpiresOn(15.9), false);
   assertEquals(formerExpiresOn(16.1), true);
 });
 
 Deno.test("a former archive stays while its WAL reaches into the recovery window", () => {
+  // On day 16.1, the window begins on day 2.1.
   const position = { timeline: 2, folder: "", lsn: 4000, atMs: backupDay(3) };
 
   assertEquals(formerExpiresOn(16.1, { former: { position } }), false);
@@ -322,6 +339,7 @@ Deno.test("a former archive stays while the current one has too few full backups
 });
 
 Deno.test("a former archive stays while the current one lacks WAL in the recovery window", () => {
+  // The gap is between backups 2 and 7.
   const gaps = [{ fromLsn: 300, toLsn: 310, afterMs: 0, why: "" }];
 
   assertEquals(formerExpiresOn(16.1, { current: { gaps }, policy: { keepFull: 1 } }), false);
@@ -356,9 +374,15 @@ const GAP_AFTER_ALL_BACKUPS = sampleArchive({
 
 Deno.test("after a WAL gap, only the newest tested and the newest restorable backup cannot be deleted", async (t) => {
   assertEquals(whyNotDelete(GAP_AFTER_ALL_BACKUPS, ["0"]), null);
-  await assertWording(t, whyNotDelete(GAP_AFTER_ALL_BACKUPS, ["1"]));
   assertEquals(whyNotDelete(GAP_AFTER_ALL_BACKUPS, ["2"]), null);
-  await assertWording(t, whyNotDelete(GAP_AFTER_ALL_BACKUPS, ["3"]));
+
+  const whyNot1 = present(whyNotDelete(GAP_AFTER_ALL_BACKUPS, ["1"]), "a reason");
+  assertStringIncludes(whyNot1, "the newest tested backup");
+  await assertWording(t, whyNot1);
+
+  const whyNot3 = present(whyNotDelete(GAP_AFTER_ALL_BACKUPS, ["3"]), "a reason");
+  assertStringIncludes(whyNot3, "the newest restorable backup");
+  await assertWording(t, whyNot3);
 });
 
 Deno.test("after a WAL gap, all but the newest tested and the newest restorable backup expire", () => {
@@ -379,6 +403,7 @@ Deno.test("the parent of an incremental backup is the newest backup that is not 
 });
 
 Deno.test("there is no parent if the newest backup is of another data directory", () => {
+  // `incarnation` is the ID of a data directory, which is 1 for the sample backups.
   assertEquals(parentIdIfNewest({ incarnation: 2 }), null);
 });
 

@@ -1,5 +1,8 @@
 // Tests the reading of WAL records, on hand-built WAL with two pages per segment. The scanner looks for "notable"
 // records: restore points and creations of tablespaces.
+//
+// The functions at the end of the file build the WAL: `filler(bytes)` is a record of that size that is not notable, and
+// `walOf(...records)` lays records out in pages and returns their LSNs.
 
 import { assertEquals } from "@std/assert";
 import { Buffer } from "node:buffer";
@@ -34,64 +37,10 @@ const RECORD_TYPES = {
   logicalMessage: { manager: 21, info: 0 },
 };
 
-/** Builds a record, with one character of `body` per byte. */
-function record(type: keyof typeof RECORD_TYPES, { body = "", xid = 0 } = {}): Uint8Array {
-  const bytes = Uint8Array.from("\0".repeat(RECORD_HEADER) + body, (character) => character.charCodeAt(0));
-  const view = new DataView(bytes.buffer);
-  // xl_tot_len, xl_xid, xl_info and xl_rmid.
-  view.setUint32(0, bytes.length, true);
-  view.setUint32(4, xid, true);
-  view.setUint8(16, RECORD_TYPES[type].info);
-  view.setUint8(17, RECORD_TYPES[type].manager);
-  return bytes;
-}
-
-/** Prefixes a record's main data with its length, in PostgreSQL's short or long form. */
-function mainData(data: string): string {
-  const { length } = data;
-  return String.fromCharCode(...length < 256 ? [0xff, length] : [0xfe, length % 256, length >> 8, 0, 0]) + data;
-}
-
-/** A record of the given size that the scanner ignores, although it has the info flags of a restore point. */
-function filler(bytes: number): Uint8Array {
-  return record("inPlaceUpdate", { body: "x".repeat(bytes - RECORD_HEADER) });
-}
-
-/** A record with a valid checksum. "oid." stands for the tablespace's four-byte OID. */
-function createTablespace(path: string, { extraHeaders = "" } = {}): Uint8Array {
-  const bytes = record("createTablespace", { body: extraHeaders + mainData(`oid.${path}\0`) });
-  const checksum = crc32c(Uint8Array.of(...bytes.subarray(RECORD_HEADER), ...bytes.subarray(0, CRC_OFFSET)));
-  new DataView(bytes.buffer).setUint32(CRC_OFFSET, checksum, true);
-  return bytes;
-}
-
 /** The restore point "before": an eight-byte time, and a name of 64 bytes. */
 const RESTORE_POINT = record("restorePoint", { body: mainData(`timetime${"before".padEnd(64, "\0")}`) });
+/** Shows that the scanner carries on after a notable record. Its size is arbitrary. */
 const LAST_RECORD = filler(30);
-
-/** Lays records out in two segments, as PostgreSQL does. Also returns where each begins. */
-function walOf(...records: Uint8Array[]): { bytes: Uint8Array; lsns: number[] } {
-  const bytes = new Uint8Array(2 * SEGMENT);
-  const view = new DataView(bytes.buffer);
-  const lsns: number[] = [];
-  let offset = 0;
-  for (const entry of records) {
-    entry.forEach((byte, done) => {
-      if (offset % PAGE === 0) {
-        const isLong = offset % SEGMENT === 0;
-        // xlp_info, xlp_pageaddr and xlp_rem_len.
-        view.setUint16(offset + 2, (isLong ? 2 : 0) + Math.sign(done), true);
-        view.setUint32(offset + 8, offset, true);
-        view.setUint32(offset + 16, done && entry.length - done, true);
-        offset += isLong ? LONG_PAGE_HEADER : PAGE_HEADER;
-      }
-      if (done === 0) lsns.push(offset);
-      bytes[offset++] = byte;
-    });
-    offset = Math.ceil(offset / ALIGNMENT) * ALIGNMENT;
-  }
-  return { bytes, lsns };
-}
 
 /** Scans some segments, by default both. Returns the notable records, and the LSN of the last whole record. */
 function scan(wal: Uint8Array, { segments = [0, 1], endLsn = Infinity } = {}): { found: unknown[]; lastLsn: unknown } {
@@ -122,6 +71,7 @@ const NOTABLE_RECORDS = [
 
 for (const { name, entry, kind, text } of NOTABLE_RECORDS) {
   Deno.test(`WalScanner finds ${name} wherever a page or segment boundary splits its record`, () => {
+    // The filler ends short of a multiple of `ALIGNMENT`, so the scanner must skip padding too.
     const padding = 3;
 
     for (const capacity of [PAGE_CAPACITY, SEGMENT_CAPACITY]) {
@@ -196,6 +146,7 @@ Deno.test("WalScanner ignores a record whose beginning it has not seen", () => {
 
 Deno.test("WalScanner ignores a record whose end it has not seen", () => {
   const { bytes, lsns: [fillerLsn] } = SPLIT_RESTORE_POINT;
+  // Its record has 98 bytes, of which 90 follow the header of the second segment.
   const withinRestorePoint = SEGMENT + 64;
 
   assertEquals(scan(bytes, { segments: [0] }), { found: [], lastLsn: fillerLsn });
@@ -203,6 +154,7 @@ Deno.test("WalScanner ignores a record whose end it has not seen", () => {
 });
 
 Deno.test("WalScanner skips a record that a crash has truncated, and resumes at the next page", () => {
+  // The restore point begins in the first segment, but the second starts with a new record instead of its rest.
   const { bytes } = walOf(filler(SEGMENT_CAPACITY - 32), RESTORE_POINT);
   const segmentAfterCrash = walOf(filler(200)).bytes.subarray(0, SEGMENT);
   bytes.set(segmentAfterCrash, SEGMENT);
@@ -210,6 +162,7 @@ Deno.test("WalScanner skips a record that a crash has truncated, and resumes at 
   assertEquals(scan(bytes), { found: [], lastLsn: SEGMENT + LONG_PAGE_HEADER });
 });
 
+/** An arbitrary position after the header of the first page. */
 const MID_PAGE_LSN = 96;
 
 Deno.test("hasOwnWalPages() accepts pages at the address in their headers", () => {
@@ -222,6 +175,7 @@ Deno.test("hasOwnWalPages() accepts pages at the address in their headers", () =
 Deno.test("hasOwnWalPages() notices the pages of a recycled file", () => {
   const { bytes } = walOf(filler(SEGMENT));
 
+  // The pages are read as those of the next segment, but still have their old addresses.
   assertEquals(hasOwnWalPages(bytes.subarray(MID_PAGE_LSN), SEGMENT + MID_PAGE_LSN), false);
 });
 
@@ -264,8 +218,64 @@ const PROBE_CASES = [
   { name: "rejects an insert", wal: [...PROBE, ...record("insert", { xid: 8 })], expected: false },
 ];
 
+// `lsn` is where the WAL begins. By default, that is far from the end of a page.
 for (const { name, wal, lsn = 64, expected } of PROBE_CASES) {
   Deno.test(`hasOnlyProbes() ${name}`, () => {
     assertEquals(hasOnlyProbes(Uint8Array.from(wal), lsn), expected);
   });
+}
+
+/** Builds a record, with one character of `body` per byte. */
+function record(type: keyof typeof RECORD_TYPES, { body = "", xid = 0 } = {}): Uint8Array {
+  const bytes = Uint8Array.from("\0".repeat(RECORD_HEADER) + body, (character) => character.charCodeAt(0));
+  const view = new DataView(bytes.buffer);
+  // xl_tot_len, xl_xid, xl_info and xl_rmid.
+  view.setUint32(0, bytes.length, true);
+  view.setUint32(4, xid, true);
+  view.setUint8(16, RECORD_TYPES[type].info);
+  view.setUint8(17, RECORD_TYPES[type].manager);
+  return bytes;
+}
+
+/** Prefixes a record's main data with its length, in PostgreSQL's short or long form. */
+function mainData(data: string): string {
+  const { length } = data;
+  return String.fromCharCode(...length < 256 ? [0xff, length] : [0xfe, length % 256, length >> 8, 0, 0]) + data;
+}
+
+/** A record of the given size that the scanner ignores, although it has the info flags of a restore point. */
+function filler(bytes: number): Uint8Array {
+  return record("inPlaceUpdate", { body: "x".repeat(bytes - RECORD_HEADER) });
+}
+
+/** A record with a valid checksum. "oid." stands for the tablespace's four-byte OID. */
+function createTablespace(path: string, { extraHeaders = "" } = {}): Uint8Array {
+  const bytes = record("createTablespace", { body: extraHeaders + mainData(`oid.${path}\0`) });
+  const checksum = crc32c(Uint8Array.of(...bytes.subarray(RECORD_HEADER), ...bytes.subarray(0, CRC_OFFSET)));
+  new DataView(bytes.buffer).setUint32(CRC_OFFSET, checksum, true);
+  return bytes;
+}
+
+/** Lays records out in two segments, as PostgreSQL does. Also returns where each begins. */
+function walOf(...records: Uint8Array[]): { bytes: Uint8Array; lsns: number[] } {
+  const bytes = new Uint8Array(2 * SEGMENT);
+  const view = new DataView(bytes.buffer);
+  const lsns: number[] = [];
+  let offset = 0;
+  for (const entry of records) {
+    entry.forEach((byte, done) => {
+      if (offset % PAGE === 0) {
+        const isLong = offset % SEGMENT === 0;
+        // xlp_info, xlp_pageaddr and xlp_rem_len.
+        view.setUint16(offset + 2, (isLong ? 2 : 0) + Math.sign(done), true);
+        view.setUint32(offset + 8, offset, true);
+        view.setUint32(offset + 16, done && entry.length - done, true);
+        offset += isLong ? LONG_PAGE_HEADER : PAGE_HEADER;
+      }
+      if (done === 0) lsns.push(offset);
+      bytes[offset++] = byte;
+    });
+    offset = Math.ceil(offset / ALIGNMENT) * ALIGNMENT;
+  }
+  return { bytes, lsns };
 }

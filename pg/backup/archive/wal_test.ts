@@ -5,8 +5,10 @@
 // looks for missing objects, and uploads them again if a node still has the WAL.
 //
 // "0-3 4-8" means that all WAL from the start of segment 0 to that of segment 8 is readable, except segment 3.
+//
+// `assertWording()` compares a whole text with its snapshot.
 
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { addSampleBackup, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
@@ -62,7 +64,8 @@ async function removeIndexEntries(store: ObjectStore, { folder }: { folder: numb
   for (const key of entries) await store.remove(key);
 }
 
-// A segment that is absent from the last round may still be on its way, so the archive ends there.
+// A segment that is absent from the last round may still be on its way, so the archive ends there. Of 8 segments, the
+// last round has those from 4 to 7.
 const ABSENT_SEGMENTS = [
   { name: "a complete archive is readable to its end", segments: 8, absent: [], readable: "0-8" },
   { name: "an absent first segment of the last round ends the archive", segments: 8, absent: [4], readable: "0-4" },
@@ -105,7 +108,7 @@ Deno.test("an audit restores a lost index entry", async () => {
     assertEquals(missing, [], key);
     // The entries are named FOLDER.a and FOLDER.b. A summary's name has no dot.
     const entries = (await store.list(WAL_INDEX)).filter((name) => name.includes("."));
-    assertEquals(entries.length, 6, key);
+    assertEquals(entries.length, 3 * 2, `two entries for each of three folders, after the loss of ${key}`);
   }
 });
 
@@ -139,6 +142,8 @@ Deno.test("reading a segment that a full folder has lost fails", async (t) => {
 
   const error = await assertRejects(() => readSegment(store, LOST_SEGMENT), ArchiveDamage);
 
+  // Segment 3 begins at LSN 0/3000.
+  assertStringIncludes(error.message, "missing WAL after 0/3000");
   await assertWording(t, error.message);
 });
 
@@ -149,7 +154,9 @@ Deno.test("only a full audit finds a segment that a full folder has lost", async
   const full = await auditArchive(store, archive, readNothing, "full");
 
   assertEquals(quick.missing, []);
-  await assertWording(t, full.missing.map(({ why }) => why));
+  const reasons = full.missing.map(({ why }) => why);
+  assertEquals(reasons, ["The WAL from 0/3000 to 0/4000 is missing"]);
+  await assertWording(t, reasons);
 });
 
 Deno.test("a quick audit keeps reporting a known loss until it can upload the segment again", async () => {
@@ -168,6 +175,7 @@ Deno.test("the end time of an object that was listed but cannot be read is not a
   const { store } = await archiveWith({ segments: 4 });
   const { stretches, authenticateEndTime } = await openArchivedWal(store, EMPTY.history, SEGMENT);
   const stretch = present(stretches[0], "a stretch");
+  // A stretch is a range of WAL without holes. Its end time is confirmed by reading its last object, which works here.
   await authenticateEndTime(stretch);
 
   const [folder] = await listWalFolders(store);
@@ -177,7 +185,8 @@ Deno.test("the end time of an object that was listed but cannot be read is not a
   await assertRejects(() => authenticateEndTime(stretch), ArchiveDamage);
 });
 
-// An excerpt lists the objects that hold the WAL between two segments.
+// An excerpt lists the objects that hold the WAL between two segments. The archive has 23 segments: 0 to 15 are in
+// full folders, which are listed as a whole, and the last round begins with segment 20.
 const EXCERPTS = [
   { name: "has just the wanted segments of the current folder", absent: [], start: 17, end: 19, expected: "17-19" },
   { name: "has all of a full folder", absent: [], start: 9, end: 10, expected: "8-16" },

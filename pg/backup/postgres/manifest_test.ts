@@ -1,7 +1,7 @@
 // Tests reading a backup's manifest. It is stored twice, and is verified by a digest from the backup catalog.
 // `assertWording()` compares a message with its snapshot.
 
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import type { ObjectStore } from "../archive/mod.ts";
@@ -61,6 +61,7 @@ Deno.test("readManifest() rejects a manifest that does not match the catalog's d
 
   const error = await assertRejects(() => readManifest(forgedStore, backup), Error);
 
+  assertStringIncludes(error.message, "does not match the backup catalog");
   await assertWording(t, error.message);
 });
 
@@ -69,5 +70,6 @@ Deno.test("readManifest() rejects a malformed manifest", async (t) => {
 
   const error = await assertRejects(() => readManifest(store, backup), Error);
 
+  assertStringIncludes(error.message, "has an unsupported format");
   await assertWording(t, error.message);
 });

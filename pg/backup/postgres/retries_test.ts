@@ -1,4 +1,7 @@
-import { assertEquals, assertRejects } from "@std/assert";
+// `withRetries()` wraps a backup repository, so that each call waits out an outage of up to 15 minutes.
+// `assertWording()` compares a whole text with its snapshot.
+
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import type { Clock, Timer } from "../../../base/mod.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { ArchiveDamage, type ObjectStore, RepositoryUnavailable } from "../archive/mod.ts";
@@ -46,6 +49,7 @@ Deno.test("withRetries() gives up on a repository that stays unavailable", async
 
   const error = await assertRejects(() => listDuringOutage(outage, { forMs: Infinity }), RepositoryUnavailable);
 
+  assertStringIncludes(error.message, "unavailable for 15 minutes");
   await assertWording(t, error.message);
 });
 

@@ -1,7 +1,8 @@
 // Tests that an interrupted restore resumes. A backup is stored as a manifest, which lists its files, and as numbered
 // "parts" with their content. A journal in the data directory counts the parts that have been unpacked.
 //
-// The tests restore an incremental backup on top of a full one.
+// The tests restore an incremental backup on top of a full one. `unpack()` does that, and returns the keys of the parts
+// that it has read. `afterInterruptionAt(key, test)` first runs a restore that fails when it reads that part.
 
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
@@ -15,6 +16,7 @@ import { type BackupManifest, createManifest } from "./manifest.ts";
 import { encodePart } from "./part.ts";
 import { unpackBackup } from "./unpack.ts";
 
+/** The fields of a manifest that are the same in both backups. */
 const LAYOUT = {
   directories: ["base"],
   tablespaces: [],
@@ -36,11 +38,11 @@ interface TestBackup {
 const FULL: TestBackup = {
   id: "1",
   files: [{ path: "base/a", bytes: 6 }, { path: "base/b", bytes: 1 }],
-  parts: [{ path: "base/a", offset: 0, text: "abc" }, { path: "base/a", offset: 3, text: "def" }, {
-    path: "base/b",
-    offset: 0,
-    text: "g",
-  }],
+  parts: [
+    { path: "base/a", offset: 0, text: "abc" },
+    { path: "base/a", offset: 3, text: "def" },
+    { path: "base/b", offset: 0, text: "g" },
+  ],
 };
 /** File a has changed and shrunk, and file b is gone. */
 const INCREMENTAL: TestBackup = {
@@ -48,28 +50,12 @@ const INCREMENTAL: TestBackup = {
   files: [{ path: "base/a", bytes: 5 }],
   parts: [{ path: "base/a", offset: 0, text: "A" }, { path: "base/a", offset: 3, text: "D" }],
 };
+/** "abcdef" from the full backup, overwritten at offsets 0 and 3, and cut to 5 bytes. */
 const RESTORED_FILE_A = "AbcDe";
 
 /** The keys of all parts, in the order of the restore. */
 const PART_KEYS = [FULL, INCREMENTAL].flatMap(({ id, parts }) => parts.map((_, number) => backupKeys(id).part(number)));
 const LAST_PART = backupKeys(INCREMENTAL.id).part(1);
-
-function manifestOf({ files, parts }: TestBackup): BackupManifest {
-  return { ...LAYOUT, files, parts: parts.length };
-}
-
-/** Stores a backup, and returns its entry in the catalog. */
-async function storeBackup(store: ObjectStore, backup: TestBackup): Promise<{ id: string; manifestDigest: string }> {
-  for (const [number, { path, offset, text }] of backup.parts.entries()) {
-    const buffer = new Uint8Array(100);
-    new TextEncoder().encodeInto(text, buffer);
-    await store.create(
-      backupKeys(backup.id).part(number),
-      encodePart(buffer, text.length, [[path, offset, text.length]]),
-    );
-  }
-  return { id: backup.id, manifestDigest: await createManifest(store, backup.id, manifestOf(backup)) };
-}
 
 const REPOSITORY = createMemoryStore();
 const FULL_ENTRY = await storeBackup(REPOSITORY, FULL);
@@ -78,33 +64,6 @@ const PLAN = {
   store: REPOSITORY,
   chain: [FULL_ENTRY, await storeBackup(REPOSITORY, INCREMENTAL)],
 } as unknown as RestorePlan;
-
-/** Restores both backups, and returns the keys of the parts that it has read. The part `failAt` is unavailable. */
-async function unpack(dataDir: string, { failAt = "", files = INCREMENTAL.files } = {}): Promise<string[]> {
-  const readKeys: string[] = [];
-  const read: ObjectStore["read"] = async (key) => {
-    if (key === failAt) throw new RepositoryUnavailable("Away");
-    readKeys.push(key);
-    return (await REPOSITORY.read(key))?.slice() ?? null;
-  };
-  await unpackBackup({ ...PLAN, store: { ...REPOSITORY, read } }, { ...manifestOf(INCREMENTAL), files }, {
-    binaries: { major: 18 } as Binaries,
-    dataDir,
-    purpose: "node",
-    signal: new AbortController().signal,
-    onProgress: () => {},
-  });
-  return readKeys.filter((key) => !key.includes("manifest"));
-}
-
-/** Runs a test on the data directory of a restore that was interrupted at a part. */
-function afterInterruptionAt(key: string, test: (dataDir: string) => Promise<void>): Promise<void> {
-  return withTempDirectory(async (root) => {
-    const dataDir = join(root, "data");
-    await assertRejects(() => unpack(dataDir, { failAt: key }), RepositoryUnavailable);
-    await test(dataDir);
-  });
-}
 
 for (const [unpackedParts, key] of PART_KEYS.entries()) {
   if (unpackedParts === 0) continue;
@@ -155,3 +114,47 @@ Deno.test("a restore discards its progress if a file was removed during the inte
 
     assertEquals(await countUnpacked(PLAN, dataDir), 0);
   }));
+
+function manifestOf({ files, parts }: TestBackup): BackupManifest {
+  return { ...LAYOUT, files, parts: parts.length };
+}
+
+/** Stores a backup, and returns its entry in the catalog. */
+async function storeBackup(store: ObjectStore, backup: TestBackup): Promise<{ id: string; manifestDigest: string }> {
+  for (const [number, { path, offset, text }] of backup.parts.entries()) {
+    const buffer = new Uint8Array(100); // With room for the index that `encodePart()` appends.
+    new TextEncoder().encodeInto(text, buffer);
+    await store.create(
+      backupKeys(backup.id).part(number),
+      encodePart(buffer, text.length, [[path, offset, text.length]]),
+    );
+  }
+  return { id: backup.id, manifestDigest: await createManifest(store, backup.id, manifestOf(backup)) };
+}
+
+/** Restores both backups, and returns the keys of the parts that it has read. The part `failAt` is unavailable. */
+async function unpack(dataDir: string, { failAt = "", files = INCREMENTAL.files } = {}): Promise<string[]> {
+  const readKeys: string[] = [];
+  const read: ObjectStore["read"] = async (key) => {
+    if (key === failAt) throw new RepositoryUnavailable("Away");
+    readKeys.push(key);
+    return (await REPOSITORY.read(key))?.slice() ?? null;
+  };
+  await unpackBackup({ ...PLAN, store: { ...REPOSITORY, read } }, { ...manifestOf(INCREMENTAL), files }, {
+    binaries: { major: 18 } as Binaries,
+    dataDir,
+    purpose: "node",
+    signal: new AbortController().signal,
+    onProgress: () => {},
+  });
+  return readKeys.filter((key) => !key.includes("manifest"));
+}
+
+/** Runs a test on the data directory of a restore that was interrupted at a part. */
+function afterInterruptionAt(key: string, test: (dataDir: string) => Promise<void>): Promise<void> {
+  return withTempDirectory(async (root) => {
+    const dataDir = join(root, "data");
+    await assertRejects(() => unpack(dataDir, { failAt: key }), RepositoryUnavailable);
+    await test(dataDir);
+  });
+}
