@@ -1,11 +1,14 @@
 // Tests the deadlines that `failoverDeadlines()` derives from the Raft election timeout and `failover_timeout`.
+//
+// Rules in docs/internals/rules.md: R39 (a slow primary gets failover_timeout), R28 (an isolated primary "fences"
+// itself by rejecting clients) and R8 (PostgreSQL is stopped if its "agent", the pgraft process, does not return).
 
 import { assertEquals, assertGreaterOrEqual } from "@std/assert";
 import { failoverDeadlines } from "./deadlines.ts";
 
 const ELECTION_MS = 1000;
 
-Deno.test("every step of becoming the primary gets at least failover_timeout (R39)", () => {
+Deno.test("every step of becoming the primary gets at least failover_timeout", () => {
   for (const failoverMs of [1000, 5000, 600_000]) {
     const deadlines = failoverDeadlines(ELECTION_MS, failoverMs);
 
@@ -17,26 +20,26 @@ Deno.test("every step of becoming the primary gets at least failover_timeout (R3
   }
 });
 
-Deno.test("an isolated primary rejects clients after failover_timeout plus two election timeouts (R28)", () => {
+Deno.test("an isolated primary rejects clients after failover_timeout plus two election timeouts", () => {
   for (const failoverMs of [1000, 10_000]) {
     assertEquals(failoverDeadlines(ELECTION_MS, failoverMs).fenceMs, failoverMs + 2 * ELECTION_MS);
   }
 });
 
-Deno.test("an isolated primary waits at least three election timeouts before it rejects clients (R28)", () => {
+Deno.test("an isolated primary waits at least three election timeouts before it rejects clients", () => {
   const electionMs = 5000;
   const failoverMs = 1000;
 
   assertEquals(failoverDeadlines(electionMs, failoverMs).fenceMs, 3 * electionMs);
 });
 
-Deno.test("PostgreSQL may outlive its pgraft process by failover_timeout (R8)", () => {
+Deno.test("PostgreSQL may outlive its pgraft process by failover_timeout", () => {
   const failoverMs = 10_000;
 
   assertEquals(failoverDeadlines(ELECTION_MS, failoverMs).agentGraceMs, failoverMs);
 });
 
-Deno.test("PostgreSQL may outlive its pgraft process by at least three election timeouts (R8)", () => {
+Deno.test("PostgreSQL may outlive its pgraft process by at least three election timeouts", () => {
   const failoverMs = 1000;
 
   for (const electionMs of [1000, 5000]) {

@@ -6,7 +6,8 @@
 // - In a failover, a node "seals": it stops following the old primary, and reports where its WAL ends (its position).
 // - Sealed nodes "cover" a rule if they are certain to have every commit that was acknowledged under it.
 //
-// Unless a test says otherwise, a rule is number 1, and belongs to epoch 1, whose primary is node 1.
+// Unless a test says otherwise, a rule is number 1, and belongs to epoch 1, whose primary is node 1. Numbers such
+// as R2 refer to docs/internals/rules.md.
 
 import { assert, assertEquals } from "@std/assert";
 import {
@@ -32,6 +33,7 @@ import {
   transitionalRules,
   uncoveredRules,
 } from "./rules.ts";
+
 /** A rule that requires `k` of the standbys, like `ANY k (...)` in synchronous_standby_names. */
 function anyOf(k: number, standbys: readonly (number | DataDirId)[], patch: Partial<SyncRule> = {}): SyncRule {
   return rule(standbys, k, patch);
@@ -59,38 +61,43 @@ const COMMITS_ALONE = anyOf(0, []);
 /** Makes a rule the second one, and that of node 2 as the primary of epoch 2. */
 const OF_EPOCH_2 = { number: 2, epoch: 2, primary: dataDirOf(2) };
 
-Deno.test("a rule is covered by its primary (R2)", () => {
+// A failover needs every rule in effect to be covered (R1, R2). A commit is on the primary and on k standbys, so the
+// sealed nodes can miss it only if the primary and k standbys are unsealed.
+
+Deno.test("a rule is covered by its primary", () => {
   assert(isCovered(anyOf(1, [2, 3]), sealedNodes(1)));
   assert(isCovered(COMMITS_ALONE, sealedNodes(1)));
 });
 
-Deno.test("a rule that requires no standby is not covered without its primary (R2)", () => {
+Deno.test("a rule that requires no standby is not covered without its primary", () => {
   assert(!isCovered(COMMITS_ALONE, []));
   assert(!isCovered(COMMITS_ALONE, sealedNodes(2, 3)));
 });
 
-Deno.test("a rule is covered when fewer than k of its standbys are unsealed (R2)", () => {
+Deno.test("a rule is covered when fewer than k of its standbys are unsealed", () => {
   assert(isCovered(anyOf(1, [2, 3]), sealedNodes(2, 3)));
   assert(isCovered(anyOf(1, [2]), sealedNodes(2)));
   assert(isCovered(anyOf(2, [2, 3, 4, 5]), sealedNodes(2, 3, 4)));
 });
 
-Deno.test("a rule is not covered while k of its standbys are unsealed (R2)", () => {
+Deno.test("a rule is not covered while k of its standbys are unsealed", () => {
   assert(!isCovered(anyOf(1, [2, 3]), sealedNodes(2)));
   assert(!isCovered(anyOf(2, [2, 3, 4, 5]), sealedNodes(2, 3)));
 });
 
-Deno.test("a node that a rule does not name does not help to cover it (R2)", () => {
+Deno.test("a node that a rule does not name does not help to cover it", () => {
   assert(!isCovered(anyOf(2, [2, 3, 4, 5]), sealedNodes(2, 3, 6)));
 });
 
-Deno.test("a clone does not stand in for the data directory that a rule names (R3)", () => {
+Deno.test("a clone does not stand in for the data directory that a rule names", () => {
+  // The clone may come from a source that lacked a commit (R3).
   assert(!isCovered(anyOf(1, [2, 3]), [sealOf(cloneOf(2)), sealOf(dataDirOf(3))]));
   assert(!isCovered(anyOf(1, [2, 3]), [sealOf(cloneOf(1))]));
   assert(!isCovered(COMMITS_ALONE, [sealOf(cloneOf(1))]));
 });
 
-Deno.test("a standby without a position helps to cover only an epoch that it surely never followed (R2, R3)", () => {
+Deno.test("a standby without a position helps to cover only an epoch that it surely never followed", () => {
+  // `followed` is the last epoch that it was configured to follow. If that is 1, it has flushed no commit of epoch 2.
   const ruleOfEpoch2 = anyOf(1, [2, 3], { number: 2, epoch: 2 });
   const isCoveredWith = (seal: SealedAt): boolean => isCovered(ruleOfEpoch2, [...sealedNodes(3), seal]);
 
@@ -100,7 +107,7 @@ Deno.test("a standby without a position helps to cover only an epoch that it sur
   assert(!isCoveredWith({ ...cloneOf(2), position: null, followed: 1 }));
 });
 
-Deno.test("a primary without a position does not cover its rule (R2)", () => {
+Deno.test("a primary without a position does not cover its rule", () => {
   const ruleOfEpoch2 = anyOf(1, [2, 3], { number: 2, epoch: 2 });
 
   assert(!isCovered(ruleOfEpoch2, [{ ...dataDirOf(1), position: null, followed: 1 }]));
@@ -112,23 +119,23 @@ const AFTER_GRANT_TO_NODE_2 = openState({
   rules: [anyOf(1, [2, 3])],
 });
 
-Deno.test("the node that was granted a later epoch covers the earlier rules alone (R1, R2)", () => {
+Deno.test("the node that was granted a later epoch covers the earlier rules alone", () => {
   assertEquals(uncoveredRules(AFTER_GRANT_TO_NODE_2, sealedNodes(2)), []);
 });
 
-Deno.test("a later grant covers nothing once its node has lost its position or was cloned (R2, R3)", () => {
+Deno.test("a later grant covers nothing once its node has lost its position or was cloned", () => {
   const withoutPosition = { ...dataDirOf(2), position: null, followed: 2 };
 
   assertEquals(numbersOf(uncoveredRules(AFTER_GRANT_TO_NODE_2, [withoutPosition])), [1]);
   assertEquals(numbersOf(uncoveredRules(AFTER_GRANT_TO_NODE_2, [sealOf(cloneOf(2))])), [1]);
 });
 
-Deno.test("a clone covers an earlier rule only if it has WAL of a later epoch (R1, R2)", () => {
+Deno.test("a clone covers an earlier rule only if it has WAL of a later epoch", () => {
   assertEquals(numbersOf(uncoveredRules(AFTER_GRANT_TO_NODE_2, [sealOf(cloneOf(3), { epoch: 2 })])), []);
   assertEquals(numbersOf(uncoveredRules(AFTER_GRANT_TO_NODE_2, [sealOf(cloneOf(3), { epoch: 1 })])), [1]);
 });
 
-Deno.test("uncoveredRules() checks every rule in effect (R1)", () => {
+Deno.test("uncoveredRules() checks every rule in effect", () => {
   const state = openState({ rules: [anyOf(1, [2, 3]), anyOf(1, [1, 3], OF_EPOCH_2)] });
 
   assertEquals(numbersOf(uncoveredRules(state, sealedNodes(1, 3))), []);
@@ -138,37 +145,39 @@ Deno.test("uncoveredRules() checks every rule in effect (R1)", () => {
 });
 
 // Walsenders reload at different times. So during a change of the rule, PostgreSQL may combine the smaller k with the
-// standbys of both rules. That combination is the "transitional" rule.
+// standbys of both rules. That combination is the "transitional" rule (R18).
 
 /** The k of each rule, transitional or not, that the sealed nodes do not cover. */
 function uncoveredKs(rules: readonly SyncRule[], sealed: readonly SealedAt[]): number[] {
   return uncoveredRules(openState({ rules }), sealed).map(({ required }) => required);
 }
 
-Deno.test("while a standby leaves the rule, the transitional rule must be covered too (R18)", () => {
+Deno.test("while a standby leaves the rule, the transitional rule must be covered too", () => {
   const rules = [anyOf(2, [2, 3, 4]), anyOf(1, [3, 4], { number: 2 })];
 
+  // Nodes 3 and 4 cover both rules, but not the transitional one: 1 of nodes 2, 3 and 4.
   assertEquals(uncoveredKs(rules, sealedNodes(3, 4)), [1]);
   assertEquals(uncoveredKs(rules, sealedNodes(2, 3, 4)), []);
   assertEquals(uncoveredKs(rules, sealedNodes(1)), []);
 });
 
-Deno.test("while a standby joins the rule, the transitional rule must be covered too (R18)", () => {
+Deno.test("while a standby joins the rule, the transitional rule must be covered too", () => {
   const rules = [anyOf(1, [2, 3]), anyOf(2, [2, 3, 4], { number: 2 })];
 
+  // Nodes 2 and 3 cover both rules, but not the transitional one: 1 of nodes 2, 3 and 4.
   assertEquals(uncoveredKs(rules, sealedNodes(2, 3)), [1]);
   assertEquals(uncoveredKs(rules, sealedNodes(2, 3, 4)), []);
 });
 
-Deno.test("no transitional rule arises from a rule that requires no standby (R18)", () => {
+Deno.test("no transitional rule arises from a rule that requires no standby", () => {
   assertEquals(transitionalRules([anyOf(1, [2, 3]), { ...COMMITS_ALONE, number: 2 }]), []);
 });
 
-Deno.test("no transitional rule arises between rules of different epochs (R18)", () => {
+Deno.test("no transitional rule arises between rules of different epochs", () => {
   assertEquals(transitionalRules([anyOf(1, [2, 3]), anyOf(1, [2, 3], { number: 2, epoch: 2 })]), []);
 });
 
-Deno.test("the rule of a later epoch leaves an earlier transitional rule in effect (R18)", () => {
+Deno.test("the rule of a later epoch leaves an earlier transitional rule in effect", () => {
   const changing = [anyOf(2, [2, 3, 4]), anyOf(1, [3, 4], { number: 2 })];
   const later = anyOf(1, [4], { number: 3, epoch: 2, primary: dataDirOf(3) });
 
@@ -184,32 +193,34 @@ function reconnectingNodes({ from, to }: { from: SyncRule; to: SyncRule }): numb
   return [2, 3, 4].filter((id) => mustReconnect(state, newRule, dataDirOf(id)));
 }
 
-Deno.test("no standby must reconnect for the first rule (R18)", () => {
+Deno.test("no standby must reconnect for the first rule", () => {
   const first = anyOf(1, [2, 3]);
   const state = openState({ rules: [first] });
 
   for (const id of [2, 3, 4]) assert(!mustReconnect(state, first, dataDirOf(id)));
 });
 
-Deno.test("a standby that leaves the rule must reconnect (R18)", () => {
+Deno.test("a standby that leaves the rule must reconnect", () => {
   assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: anyOf(1, [2]) }), [3]);
   assertEquals(reconnectingNodes({ from: anyOf(2, [2, 3, 4]), to: anyOf(1, [3, 4]) }), [2]);
 });
 
-Deno.test("all standbys must reconnect when one joins the rule only if k grows (R18)", () => {
+Deno.test("all standbys must reconnect when one joins the rule only if k grows", () => {
   assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: anyOf(1, [2, 3, 4]) }), []);
   assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: anyOf(2, [2, 3, 4]) }), [2, 3, 4]);
 });
 
-Deno.test("no standby must reconnect for a rule that requires none (R18)", () => {
+Deno.test("no standby must reconnect for a rule that requires none", () => {
   assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: COMMITS_ALONE }), []);
 });
 
-Deno.test("no standby must reconnect because of an earlier epoch's rule (R18)", () => {
+Deno.test("no standby must reconnect because of an earlier epoch's rule", () => {
   assertEquals(reconnectingNodes({ from: anyOf(1, [2, 3]), to: anyOf(1, [4], OF_EPOCH_2) }), []);
 });
 
-Deno.test("k is half the number of nodes, rounded down (R6)", () => {
+// k follows from the members (R6). `openState()` has three by default.
+
+Deno.test("k is half the number of nodes, rounded down", () => {
   const kByNodeCount = { 1: 0, 2: 1, 3: 1, 4: 2, 5: 2, 6: 3, 7: 3 };
 
   for (const [nodeCount, k] of Object.entries(kByNodeCount)) {
@@ -219,7 +230,7 @@ Deno.test("k is half the number of nodes, rounded down (R6)", () => {
   }
 });
 
-Deno.test("k ignores nodes that are tagged nosync, are leaving, or have yet to catch up (R6)", () => {
+Deno.test("k ignores nodes that are tagged nosync, are leaving, or have yet to catch up", () => {
   const members = membersById(
     member(1),
     member(2, { tags: { nosync: true } }),
@@ -230,32 +241,35 @@ Deno.test("k ignores nodes that are tagged nosync, are leaving, or have yet to c
   assertEquals(requiredStandbyCount(openState({ members })), 0);
 });
 
-Deno.test("k is 0 in the synchronous mode off (R6)", () => {
+Deno.test("k is 0 in the synchronous mode off", () => {
   assertEquals(requiredStandbyCount(openState({ mode: "off" })), 0);
 });
 
-Deno.test("synchronousStandbyNames() names each standby by node, incarnation in base 36, and epoch (R5)", () => {
+// While k is above 0, synchronous_standby_names is never empty (R5), and never contains `*` (T10).
+
+Deno.test("synchronousStandbyNames() names each standby by node, incarnation in base 36, and epoch", () => {
   // An incarnation is the number that tells a node's data directories apart.
   const standbys = [{ id: 2, incarnation: parseInt("k", 36) }, { id: 3, incarnation: parseInt("u", 36) }];
 
   assertEquals(synchronousStandbyNames(anyOf(1, standbys)), 'ANY 1 ("pgraft_2_k_1", "pgraft_3_u_1")');
 });
 
-Deno.test("synchronousStandbyNames() pads the list up to k with placeholders, which no standby uses (R5, T10)", () => {
+Deno.test("synchronousStandbyNames() pads the list up to k with placeholders, which no standby uses", () => {
   assertEquals(synchronousStandbyNames(anyOf(1, [])), 'ANY 1 ("pgraft_nobody")');
+  // The incarnation of node 2 is 20, which is "k" in base 36.
   assertEquals(synchronousStandbyNames(anyOf(2, [2])), 'ANY 2 ("pgraft_2_k_1", "pgraft_nobody1")');
   assertEquals(synchronousStandbyNames(anyOf(2, [])), 'ANY 2 ("pgraft_nobody", "pgraft_nobody1")');
 });
 
-Deno.test("synchronousStandbyNames() is empty for a rule that requires no standby (R5)", () => {
+Deno.test("synchronousStandbyNames() is empty for a rule that requires no standby", () => {
   assertEquals(synchronousStandbyNames(COMMITS_ALONE), "");
 });
 
-Deno.test("PLACEHOLDER_LIST makes commits wait for a standby that does not exist (T10)", () => {
+Deno.test("PLACEHOLDER_LIST makes commits wait for a standby that does not exist", () => {
   assertEquals(PLACEHOLDER_LIST, 'ANY 1 ("pgraft_nobody")');
 });
 
-Deno.test("parseApplicationName() recovers the data directory and the epoch (R3)", () => {
+Deno.test("parseApplicationName() recovers the data directory and the epoch", () => {
   const epoch = 7;
 
   for (const dataDir of [dataDirOf(2), { id: 12, incarnation: 2 ** 48 - 1 }, { id: 1, incarnation: 1 }]) {
@@ -263,7 +277,7 @@ Deno.test("parseApplicationName() recovers the data directory and the epoch (R3)
   }
 });
 
-Deno.test("parseApplicationName() returns null for a placeholder or a malformed name (R3)", () => {
+Deno.test("parseApplicationName() returns null for a placeholder or a malformed name", () => {
   for (const name of ["pgraft_nobody", "pgraft_nobody1", "*", "pgraft_2", "pgraft_2_k"]) {
     assertEquals(parseApplicationName(name), null, name);
   }
@@ -279,7 +293,7 @@ Deno.test("isSameRule() notices another k or other data directories", () => {
   assert(!isSameRule(anyOf(1, [2, 3]), anyOf(1, [2, cloneOf(3)])));
 });
 
-Deno.test("isRuleChanging() is true only while the newest epoch has two rules (R18)", () => {
+Deno.test("isRuleChanging() is true only while the newest epoch has two rules", () => {
   const first = anyOf(1, [2, 3]);
 
   assert(isRuleChanging(openState({ rules: [first, anyOf(1, [2], { number: 2 })] })));
@@ -295,7 +309,8 @@ Deno.test("isNamedInRules() finds the primary and a standby, but not a clone", (
   assert(!isNamedInRules(state, cloneOf(3)));
 });
 
-Deno.test("an epoch's rule binds the next primary only once the epoch has opened (R1, R21)", () => {
+Deno.test("an epoch's rule binds the next primary only once the epoch has opened", () => {
+  // No commit is acknowledged before that (R21). `grantedState()` has rule 1 of epoch 1, and rule 2 of epoch 2.
   const epoch1Open = openState();
   const epoch2Granted = grantedState();
   const epoch2Open = grantedState({ phase: { kind: "open", epoch: 2, switchover: null } });

@@ -1,10 +1,13 @@
 // Tests the Raft commands that register, change and remove the members of the cluster.
 //
 // In `openState()`, node 1 is the primary, and its "sync rule" lists nodes 2 and 3 as synchronous standbys. A removal
-// has three steps: `leave` marks the member, `exclude` disables replication to it, and `forget` deletes it.
-// `applyRefused()` asserts that a command is refused, and `assertWording()` compares the reason with its snapshot.
+// has three steps: `leave` marks the member, `exclude` disables replication to it, and `forget` deletes it. The member
+// must be out of the sync rule before the last two (R18 in docs/internals/rules.md).
+//
+// `applyAccepted()` applies commands and returns the new state. `applyRefused()` asserts that a command is refused
+// without changing the state, and returns the reason.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { attemptCommand, registerCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
@@ -19,6 +22,12 @@ import type { ClusterCommand } from "../commands.ts";
 import { EMPTY_STATE } from "../state.ts";
 
 const assertWording = wordingOf(import.meta.url);
+
+/** Asserts that the reason for a refusal contains `part`, and that its whole text matches the snapshot. */
+async function assertReason(t: Deno.TestContext, reason: string, part: string): Promise<void> {
+  assertStringIncludes(reason, part);
+  await assertWording(t, reason);
+}
 
 const NON_MEMBER = 9;
 /** The sync rule requires one standby, and lists only node 2. */
@@ -57,45 +66,60 @@ Deno.test("a registering member does not change the synchronous mode of an exist
   assertEquals(state.mode, "quorum");
 });
 
-Deno.test("a standby can leave (R18)", () => {
+Deno.test("a standby can leave", () => {
   const state = applyAccepted(openState(), LEAVE);
 
   assertEquals(state.members.get(3)?.leaving, true);
 });
 
-Deno.test("the primary cannot leave (R18)", async (t) => {
-  await assertWording(t, applyRefused(openState(), { ...LEAVE, id: 1 }));
+Deno.test("the primary cannot leave", async (t) => {
+  const reason = applyRefused(openState(), { ...LEAVE, id: 1 });
+
+  await assertReason(t, reason, "The node is the primary");
 });
 
-Deno.test("a leaving member that no sync rule lists is excluded, and only once (R18)", async (t) => {
+Deno.test("a leaving member that no sync rule lists is excluded, and only once", async (t) => {
   const state = applyAccepted(openState({ rules: RULES_WITHOUT_NODE_3 }), LEAVE, EXCLUDE);
 
   assertEquals(state.members.get(3)?.excluded, true);
-  await assertWording(t, applyRefused(state, EXCLUDE));
+
+  const secondTime = applyRefused(state, EXCLUDE);
+
+  await assertReason(t, secondTime, "already been disabled");
 });
 
-Deno.test("a member that is not leaving cannot be excluded (R18)", async (t) => {
-  await assertWording(t, applyRefused(openState({ rules: [] }), EXCLUDE));
+Deno.test("a member that is not leaving cannot be excluded", async (t) => {
+  const reason = applyRefused(openState({ rules: [] }), EXCLUDE);
+
+  await assertReason(t, reason, "not being removed");
 });
 
-Deno.test("a member cannot be excluded while a sync rule lists it (R18)", async (t) => {
+Deno.test("a member cannot be excluded while a sync rule lists it", async (t) => {
   const leaving = applyAccepted(openState(), LEAVE);
 
-  await assertWording(t, applyRefused(leaving, EXCLUDE));
+  const reason = applyRefused(leaving, EXCLUDE);
+
+  await assertReason(t, reason, "still in the synchronous replication configuration");
 });
 
-Deno.test("a member that no sync rule lists is forgotten, and only once (R18)", async (t) => {
+Deno.test("a member that no sync rule lists is forgotten, and only once", async (t) => {
   const state = applyAccepted(openState({ rules: RULES_WITHOUT_NODE_3 }), FORGET);
 
   assertEquals([...state.members.keys()], [1, 2]);
-  await assertWording(t, applyRefused(state, FORGET));
+
+  const secondTime = applyRefused(state, FORGET);
+
+  await assertReason(t, secondTime, "not a member");
 });
 
-Deno.test("a member cannot be forgotten while a sync rule lists it, even if it is leaving (R18)", async (t) => {
+Deno.test("a member cannot be forgotten while a sync rule lists it, even if it is leaving", async (t) => {
   const leaving = applyAccepted(openState(), LEAVE);
 
-  await assertWording(t, applyRefused(openState(), FORGET));
-  await assertWording(t, applyRefused(leaving, FORGET));
+  const beforeLeaving = applyRefused(openState(), FORGET);
+  const whileLeaving = applyRefused(leaving, FORGET);
+
+  await assertReason(t, beforeLeaving, "still in the synchronous replication configuration");
+  await assertReason(t, whileLeaving, "still in the synchronous replication configuration");
 });
 
 Deno.test("cancelling a removal restores the state from before it", () => {
@@ -109,13 +133,15 @@ Deno.test("cancelling a removal restores the state from before it", () => {
 Deno.test("a removal cannot be cancelled once the member has left the Raft group", async (t) => {
   const left = applyAccepted(openState({ rules: RULES_WITHOUT_NODE_3 }), { ...LEAVE, leftGroup: true });
 
-  await assertWording(t, applyRefused(left, CANCEL_REMOVAL));
+  const reason = applyRefused(left, CANCEL_REMOVAL);
+
+  await assertReason(t, reason, "not a member");
 });
 
-/** Node 1 reports WAL that it discarded after the failover to the second primary (`epoch: 2`). */
+/** Node 1 reports WAL that it discarded to rejoin (R29) after the failover to the second primary (`epoch: 2`). */
 const DISCARDED_WAL = { type: "gave_up", id: 1, epoch: 2, bytes: 10, commits: 1, mayBeAcknowledged: false } as const;
 
-Deno.test("a failover's history keeps each member's latest report of discarded WAL (R29)", () => {
+Deno.test("a failover's history keeps each member's latest report of discarded WAL", () => {
   const failingOver = applyAccepted(openState(), attemptCommand());
   const correction = { ...DISCARDED_WAL, bytes: 20, commits: null };
 
@@ -127,8 +153,10 @@ Deno.test("a failover's history keeps each member's latest report of discarded W
   ]);
 });
 
-Deno.test("a report of discarded WAL is refused if its failover is not in the history (R29)", async (t) => {
-  await assertWording(t, applyRefused(openState(), DISCARDED_WAL));
+Deno.test("a report of discarded WAL is refused if its failover is not in the history", async (t) => {
+  const reason = applyRefused(openState(), DISCARDED_WAL);
+
+  await assertReason(t, reason, "no longer in the history");
 });
 
 Deno.test("commands about a member are refused if it does not exist", async (t) => {
@@ -144,12 +172,17 @@ Deno.test("commands about a member are refused if it does not exist", async (t) 
   ];
 
   for (const command of commands) {
-    await assertWording(t, applyRefused(openState(), command));
+    const reason = applyRefused(openState(), command);
+
+    await assertReason(t, reason, "not a member");
   }
 });
 
 Deno.test("a member that already counts as a synchronous standby is not counted again", async (t) => {
-  await assertWording(t, applyRefused(openState(), { type: "count", id: 1 }));
+  // All members of `openState()` do.
+  const reason = applyRefused(openState(), { type: "count", id: 1 });
+
+  await assertReason(t, reason, "already eligible as a synchronous standby");
 });
 
 Deno.test("a member can announce that it is away", () => {
@@ -170,12 +203,17 @@ Deno.test("a change of one tag keeps the others", () => {
 
 // A task is an operator's request to a member. Tasks are numbered across the cluster, and `checkedAfter` is the last
 // one that existed at a request's preflight check.
+
+/** A reinit replaces the data of a member with a clone. */
 const REINIT = { type: "task", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
 
 Deno.test("a reinit is refused if another one was accepted after its preflight check", async (t) => {
+  // This becomes task 1, which the second request has not seen.
   const reinitializing = applyAccepted(openState(), { ...REINIT, id: 2 });
 
-  await assertWording(t, applyRefused(reinitializing, { ...REINIT, id: 3 }));
+  const reason = applyRefused(reinitializing, { ...REINIT, id: 3 });
+
+  await assertReason(t, reason, "reinit of node 2 was requested concurrently");
 });
 
 Deno.test("a reinit is accepted if its preflight check has seen the other one", () => {
@@ -213,5 +251,7 @@ Deno.test("the outcome of the current task is recorded", () => {
 Deno.test("the outcome of a replaced task is refused", async (t) => {
   const state = applyAccepted(openState(), RESTART, RELOAD);
 
-  await assertWording(t, applyRefused(state, { type: "fulfil", id: 2, number: 1, outcome: SUCCESS }));
+  const reason = applyRefused(state, { type: "fulfil", id: 2, number: 1, outcome: SUCCESS });
+
+  await assertReason(t, reason, "A newer task has replaced this one");
 });

@@ -6,14 +6,15 @@
 import { assertEquals } from "@std/assert";
 import { decodeState, encodeState } from "../../../server/ha/state.ts";
 import { attemptCommand, registerCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
-import { applyAccepted, copy, grantCommand, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { applyAccepted, copy as dataDirOf, grantCommand, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { MAX_GRANTS } from "../epoch.ts";
 import { MAX_HISTORY } from "../history.ts";
 import { type ClusterState, EMPTY_STATE } from "../state.ts";
 
 /** Runs one failover after another among three nodes, until `lastEpoch` is granted. */
 function failOverUntil(lastEpoch: number): ClusterState {
-  const sealed = [1, 2, 3].map((id) => ({ ...copy(id), position: { epoch: 1, lsn: 1 } }));
+  // A grant lists the nodes that have reported the end of their WAL. With all three, it is always accepted.
+  const sealed = [1, 2, 3].map((id) => ({ ...dataDirOf(id), position: { epoch: 1, lsn: 1 } }));
   let state = openState();
   for (let epoch = 2; epoch <= lastEpoch; epoch += 1) {
     const attempt = attemptCommand({ epoch, expected: { kind: state.phase.kind, epoch: epoch - 1 } });
@@ -25,6 +26,7 @@ function failOverUntil(lastEpoch: number): ClusterState {
 }
 
 Deno.test("the oldest grants are dropped at the limit", () => {
+  // Any number above the limit will do.
   const lastEpoch = MAX_GRANTS + 2;
 
   const { grants } = failOverUntil(lastEpoch);
