@@ -1,6 +1,8 @@
 // Tests the verification of page checksums while a backup reads the files of a running server.
+//
+// `assertWording()` compares a whole text with its snapshot.
 
-import { assertEquals, assertNotEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { dirname, join } from "node:path";
 import { withTempDirectory } from "../../../tests/kits/base/directory.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -14,16 +16,18 @@ const PATH = "base/5/16384.1";
 /** The first block of a relation's second 1 GB segment, which `PATH` is. */
 const FIRST_BLOCK = 131_072;
 
-/** A data page with this LSN and a valid checksum. */
+/** A data page with this LSN, arbitrary content and a valid checksum. */
 function pageAt(lsn: number): Uint8Array {
   const page = new Uint8Array(DATA_PAGE_BYTES).fill(7);
   const view = new DataView(page.buffer);
+  // The two halves of pd_lsn, and pd_checksum.
   view.setUint32(0, Math.floor(lsn / 2 ** 32), true);
   view.setUint32(4, lsn % 2 ** 32, true);
   view.setUint16(8, pageChecksum(page, FIRST_BLOCK), true);
   return page;
 }
 
+/** Changes an arbitrary byte after the header, so that the checksum no longer matches. */
 function withWrongByte(page: Uint8Array): Uint8Array {
   return page.with(5000, 0);
 }
@@ -61,10 +65,11 @@ Deno.test("findBadPage() accepts a torn page whose file has been truncated meanw
 });
 
 Deno.test("findBadPage() reports garbage, although its LSN appears to be after the backup's start", async (t) => {
+  // Its LSN is 55555555/55555555, further ahead than any server could get during one backup.
   const garbage = new Uint8Array(DATA_PAGE_BYTES).fill(0x55);
 
   const problem = await checkPage({ read: garbage, onDisk: garbage });
 
-  assertNotEquals(problem, null);
+  assertStringIncludes(problem ?? "", `Block ${FIRST_BLOCK} of ${PATH} has an invalid checksum`);
   await assertWording(t, problem);
 });

@@ -1,4 +1,7 @@
 // Tests how pgraft configures PostgreSQL. It "owns" some parameters, which users cannot set.
+//
+// In docs/internals/rules.md, see R27 (pgraft reverts changes to what it owns), R5 and T9 (it refuses versions that may
+// skip the wait for a standby), and T30 (five limits must be at least as high on a standby as on its primary).
 
 import { assert, assertEquals } from "@std/assert";
 import { endOfLifeWarning, syncRaceFixedIn } from "../host/versions.ts";
@@ -17,7 +20,7 @@ const EDITED_AUTO_CONF = [
   "",
 ].join("\n");
 
-Deno.test("mergeAutoConf() replaces only the user's lines for owned settings, which it puts last (R27)", () => {
+Deno.test("mergeAutoConf() replaces only the user's lines for owned settings, which it puts last", () => {
   const merged = mergeAutoConf(EDITED_AUTO_CONF, OWNED_SETTINGS);
 
   assertEquals(merged.split("\n"), [
@@ -30,7 +33,7 @@ Deno.test("mergeAutoConf() replaces only the user's lines for owned settings, wh
   ]);
 });
 
-Deno.test("mergeAutoConf() does not change its own output (R27)", () => {
+Deno.test("mergeAutoConf() does not change its own output", () => {
   const merged = mergeAutoConf(EDITED_AUTO_CONF, OWNED_SETTINGS);
 
   assertEquals(mergeAutoConf(merged, OWNED_SETTINGS), merged);
@@ -45,14 +48,14 @@ Deno.test("conninfo() escapes quotes and backslashes with a backslash", () => {
 });
 
 // Older minor versions of PostgreSQL may acknowledge a commit just after their start without waiting for a standby.
-Deno.test("syncRaceFixedIn() names the first minor version with the fix (T9, R5)", () => {
+Deno.test("syncRaceFixedIn() names the first minor version with the fix", () => {
   assertEquals(syncRaceFixedIn("14.17"), "14.18");
   assertEquals(syncRaceFixedIn("15.12"), "15.13");
   assertEquals(syncRaceFixedIn("16.8"), "16.9");
   assertEquals(syncRaceFixedIn("17.4"), "17.5");
 });
 
-Deno.test("syncRaceFixedIn() returns null for a version that has the fix (T9, R5)", () => {
+Deno.test("syncRaceFixedIn() returns null for a version that has the fix", () => {
   for (const version of ["14.18", "15.18", "16.9", "17.5", "18.0", "18"]) {
     assertEquals(syncRaceFixedIn(version), null, version);
   }
@@ -90,41 +93,43 @@ function settingsFor(
 /** pgraft always sets at least this. */
 const MIN_WAL_SENDERS = "10";
 
-Deno.test("max_connections stays unset if the WAL requires no more than the default (T30)", () => {
+Deno.test("max_connections stays unset if the WAL requires no more than the default", () => {
+  // PostgreSQL's default is 100.
   const settings = settingsFor({ wal: { max_connections: 100, max_wal_senders: 10 } });
 
   assertEquals(settings.get("max_connections"), undefined);
   assertEquals(settings.get("max_wal_senders"), MIN_WAL_SENDERS);
 });
 
-Deno.test("default limits are raised to what the WAL requires (T30)", () => {
+Deno.test("default limits are raised to what the WAL requires", () => {
   const settings = settingsFor({ wal: { max_connections: 200, max_wal_senders: 20 } });
 
   assertEquals(settings.get("max_connections"), "200");
   assertEquals(settings.get("max_wal_senders"), "20");
 });
 
-Deno.test("a user's limit above what the WAL requires stays (T30)", () => {
+Deno.test("a user's limit above what the WAL requires stays", () => {
   const settings = settingsFor({ user: { max_connections: "150" }, wal: { max_connections: 120 } });
 
   assertEquals(settings.get("max_connections"), "150");
   assertEquals(settings.get("max_wal_senders"), MIN_WAL_SENDERS);
 });
 
-Deno.test("a user's limit is raised to what the WAL requires (T30)", () => {
+Deno.test("a user's limit is raised to what the WAL requires", () => {
   const settings = settingsFor({ user: { max_connections: "150" }, wal: { max_connections: 200 } });
 
   assertEquals(settings.get("max_connections"), "200");
   assertEquals(settings.get("max_wal_senders"), MIN_WAL_SENDERS);
 });
 
-Deno.test("configuredLimits() returns the five limits as the parameters set them (T30)", () => {
+Deno.test("configuredLimits() returns the five limits as the parameters set them", () => {
   const major = 18;
 
   const limits = configuredLimits(new Map([["max_connections", "40"], ["max_wal_senders", "3"]]), major);
 
   assertEquals(Object.fromEntries(limits), {
     max_connections: 40,
+    // This and the last two are PostgreSQL's defaults.
     max_worker_processes: 8,
     // pgraft's minimum overrides the configured 3.
     max_wal_senders: 10,

@@ -12,6 +12,7 @@ Deno.test("all free bytes of a disk with enough inodes are usable", () => {
 });
 
 Deno.test("a disk with hardly any inodes left has no usable bytes", () => {
+  // A disk counts as full with fewer than 16 free inodes.
   assertEquals(usableBytes(diskUsageOf({ ...EXT4, ffree: 3 })), 0);
 });
 
@@ -23,6 +24,7 @@ const WITHOUT_INODE_COUNT = {
   "a file system without inodes": { files: 0, ffree: 0 },
   "a file system with a negative count of free inodes": { ffree: -1 },
   "a file system with more free inodes than it has in all": { ffree: 2 ** 64 },
+  // Its driver need not count inodes, and may report none as free.
   "a FUSE file system": { type: FUSE_TYPE, ffree: 0 },
 };
 

@@ -1,3 +1,5 @@
+// `listTitlesSince()` lists the processes that run in a directory and were started after the given PID was assigned.
+
 import { assertEquals } from "@std/assert";
 import { listTitlesSince, readLastPid } from "./processes.ts";
 
@@ -13,15 +15,15 @@ async function startTwoProcesses(
   return { cwd, olderPid, lastPid, newerPid };
 }
 
-function pidsSince(cwd: string, lastPid: number | null): Set<number> {
-  return new Set(listTitlesSince(cwd, lastPid).map(({ pid }) => pid));
+function pidsOf(processes: readonly { pid: number }[]): Set<number> {
+  return new Set(processes.map(({ pid }) => pid));
 }
 
 Deno.test("listTitlesSince() skips the processes that were started before the given PID", async () => {
   await using stack = new AsyncDisposableStack();
   const { cwd, lastPid, newerPid } = await startTwoProcesses(stack);
 
-  const found = pidsSince(cwd, lastPid);
+  const found = pidsOf(listTitlesSince(cwd, lastPid));
 
   // PIDs may be unknown on this system, or wrap around during the test.
   const isInOrder = lastPid !== null && (readLastPid() ?? 0) > lastPid;
@@ -32,7 +34,7 @@ Deno.test("listTitlesSince() lists all processes if the last PID is unknown", as
   await using stack = new AsyncDisposableStack();
   const { cwd, olderPid, newerPid } = await startTwoProcesses(stack);
 
-  assertEquals(pidsSince(cwd, null), new Set([olderPid, newerPid]));
+  assertEquals(pidsOf(listTitlesSince(cwd, null)), new Set([olderPid, newerPid]));
 });
 
 Deno.test("listTitlesSince() lists all processes if PIDs have wrapped around", async () => {
@@ -40,5 +42,5 @@ Deno.test("listTitlesSince() lists all processes if PIDs have wrapped around", a
   const { cwd, olderPid, newerPid } = await startTwoProcesses(stack);
   const pidBeforeWraparound = Infinity;
 
-  assertEquals(pidsSince(cwd, pidBeforeWraparound), new Set([olderPid, newerPid]));
+  assertEquals(pidsOf(listTitlesSince(cwd, pidBeforeWraparound)), new Set([olderPid, newerPid]));
 });
