@@ -1,10 +1,11 @@
-// Tests the check of the WAL archive before a forced failover (R43). The archive may have commits that no surviving
-// node has. The failover is then refused, unless the operator gives them up with --skip-archive.
+// Tests the check of the WAL archive before a forced failover (rule R43 in docs/internals/rules.md). The archive
+// may have commits that no surviving node has. The failover is then refused, unless the operator gives them up with
+// --skip-archive.
 //
 // Node 2 is the survivor, and its WAL is on timeline 2. An epoch is the term of one primary, and a "grant" is the Raft
 // log entry that begins one. `assertWording()` compares a text with its snapshot.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import type { Lsn, Result } from "../../base/mod.ts";
 import { describeArchive, describeWinner } from "../../server/ha/history_messages.ts";
 import { applyAccepted, grantAt, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
@@ -30,7 +31,10 @@ const UP_TO_TIMELINE_10 = [...UP_TO_TIMELINE_6, { timeline: 10, beginLsn: 700 }]
 /** A cluster that knows of timeline 6, which forks at LSN 500. The default cluster knows of none after 2. */
 const FORKED_CLUSTER = openState({ grants: [grantAt(1), grantAt(2, { timeline: 6, startLsn: 500 })] });
 
-/** A readable archive. By default, it has all WAL up to `ARCHIVE_END_LSN`, on the survivor's timeline. */
+/**
+ * A readable archive. By default, it has all WAL up to `ARCHIVE_END_LSN`, on the survivor's timeline. `stretches` are
+ * its ranges of WAL, and `successor` is the ID of an archive that continues it.
+ */
 function archiveWith(patch: Partial<ArchiveReach> = {}): Result<ArchiveReach> {
   const stretches = [{ startLsn: 0, endLsn: ARCHIVE_END_LSN, atMs: 0 }];
   return { ok: true, value: { history: UP_TO_TIMELINE_2, timeline: 2, stretches, successor: null, ...patch } };
@@ -47,56 +51,78 @@ function checkArchive(
   return findInArchive(cluster, archive, [{ id: 2, position: { epoch: 1, lsn: survivorLsn } }], skipArchive);
 }
 
-const REFUSED_ARCHIVES: { name: string; archive: Result<ArchiveReach>; survivorLsn: Lsn; cluster?: ClusterState }[] = [
-  { name: "is unreadable", archive: { ok: false, reason: "it is down" }, survivorLsn: 300 },
-  { name: "is ahead", archive: archiveWith(), survivorLsn: ARCHIVE_END_LSN - 1 },
+interface RefusedArchive {
+  name: string;
+  archive: Result<ArchiveReach>;
+  survivorLsn: Lsn;
+  cluster?: ClusterState;
+  /** Part of the message, which calls the survivor "2". */
+  says: string;
+}
+
+const REFUSED_ARCHIVES: RefusedArchive[] = [
+  {
+    name: "is unreadable",
+    archive: { ok: false, reason: "it is down" },
+    survivorLsn: 300,
+    says: "could not be read (it is down)",
+  },
+  { name: "is ahead", archive: archiveWith(), survivorLsn: ARCHIVE_END_LSN - 1, says: "is ahead of 2" },
   {
     name: "is ahead beyond missing WAL",
     archive: archiveWith({
       stretches: [{ startLsn: 0, endLsn: 400, atMs: 0 }, { startLsn: 600, endLsn: ARCHIVE_END_LSN, atMs: 0 }],
     }),
     survivorLsn: 450,
+    says: "is ahead of 2",
   },
   {
     name: "has an unknown timeline",
     archive: archiveWith({ history: UP_TO_TIMELINE_10, timeline: 10 }),
     survivorLsn: ARCHIVE_END_LSN + 50,
+    says: "on a timeline unknown to the surviving nodes",
   },
   {
     name: "has a later timeline than a survivor with a higher LSN",
     archive: archiveWith({ history: UP_TO_TIMELINE_6, timeline: 6 }),
     survivorLsn: ARCHIVE_END_LSN + 50,
     cluster: FORKED_CLUSTER,
+    says: "is ahead of 2",
   },
   {
     name: "continues in another archive",
     archive: archiveWith({ successor: "next-id" }),
     survivorLsn: ARCHIVE_END_LSN,
+    says: "has continued in archive next-id",
   },
   {
     name: "is ahead and continues in another archive",
     archive: archiveWith({ successor: "next-id" }),
     survivorLsn: 450,
+    says: "is ahead of 2",
   },
   {
     name: "has lost a timeline's history",
     archive: archiveWith({ history: UP_TO_TIMELINE_10, timeline: 14 }),
     survivorLsn: 300,
+    says: "timeline 14, but the history file of that timeline is missing",
   },
 ];
 
-for (const { name, archive, ...situation } of REFUSED_ARCHIVES) {
-  Deno.test(`an archive that ${name} requires --skip-archive (R43)`, async (t) => {
+for (const { name, archive, says, ...situation } of REFUSED_ARCHIVES) {
+  Deno.test(`an archive that ${name} requires --skip-archive`, async (t) => {
     const withoutOption = checkArchive(archive, situation);
     const withOption = checkArchive(archive, { ...situation, skipArchive: true });
 
     assertEquals(withoutOption.outcome, "refused");
-    await assertWording(t, describeArchive(withoutOption, String));
+    const message = describeArchive(withoutOption, String);
+    assertStringIncludes(message, says);
+    await assertWording(t, message);
     assertEquals(withOption.outcome, "skipped");
   });
 }
 
-Deno.test("an empty archive passes the check (R43)", () => {
+Deno.test("an empty archive passes the check", () => {
   const empty = archiveWith({ history: [], stretches: [], timeline: 0 });
 
   const finding = checkArchive(empty, { survivorLsn: 300 });
@@ -104,13 +130,14 @@ Deno.test("an empty archive passes the check (R43)", () => {
   assertEquals(finding.outcome, "passed");
 });
 
-Deno.test("an archive passes the check if the survivor has all its WAL (R43)", () => {
+Deno.test("an archive passes the check if the survivor has all its WAL", () => {
   const finding = checkArchive(archiveWith(), { survivorLsn: ARCHIVE_END_LSN });
 
   assertEquals(finding.outcome, "passed");
 });
 
-Deno.test("an archive passes the check if it is ahead only in WAL that an earlier failover abandoned (R43)", () => {
+Deno.test("an archive passes the check if it is ahead only in WAL that an earlier failover abandoned", () => {
+  // The cluster left timeline 2 at LSN 500, so the archived WAL from there to 900 is not part of its history.
   const finding = checkArchive(archiveWith(), { survivorLsn: 500, cluster: FORKED_CLUSTER });
 
   assertEquals(finding.outcome, "passed");
@@ -130,16 +157,19 @@ function grantAfterSkippingArchive(): GrantCommand {
   return command;
 }
 
-Deno.test("after --skip-archive, the new primary gets a timeline above the archive's (R43)", () => {
+Deno.test("after --skip-archive, the new primary gets a timeline above the archive's", () => {
   const grant = grantAfterSkippingArchive();
 
-  // pgraft leaves a few numbers unused between two timelines.
-  assertEquals(grant.timeline, 14);
+  // The archive is on timeline 10, and pgraft numbers its timelines in steps of 4.
+  assertEquals(grant.timeline, 10 + 4);
 });
 
-Deno.test("after --skip-archive, the grant records the loss of commits (R43)", async (t) => {
+Deno.test("after --skip-archive, the grant records the loss of commits", async (t) => {
   const grant = grantAfterSkippingArchive();
 
+  // "forced" means that the new primary may lack acknowledged commits.
   assertEquals(grant.coverage, "forced");
-  await assertWording(t, describeWinner(grant.why, String));
+  const message = describeWinner(grant.why, String);
+  assertStringIncludes(message, "the cluster continues without those commits");
+  await assertWording(t, message);
 });

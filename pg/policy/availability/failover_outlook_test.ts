@@ -3,6 +3,9 @@
 // By default, node 1 is the primary, and acknowledges a commit once node 2 or 3 has it. Node 2 is the Raft leader,
 // which decides on failovers, and is also the node that predicts. A test lists what that node knows of each node, by
 // ID. An agent is the pgraft process beside a PostgreSQL server, and a witness is a Raft voter without a database.
+//
+// `alive(report(id))` is a healthy standby, and `alive(primaryReport())` a healthy primary. A prediction of null means
+// that the node shows none.
 
 import { assert, assertEquals } from "@std/assert";
 import { member, membersById, openState, rule, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -21,13 +24,14 @@ import { type FailoverOutlook, predictFailover } from "./failover_outlook.ts";
 
 type ObservedNodes = Readonly<Record<number, Observation>>;
 
+/** The setting in `policyInput()`. Other durations in the tests are arbitrary, below or above it. */
 const FAILOVER_TIMEOUT_MS = 5000;
 
 const HEALTHY_STANDBYS = { 2: alive(report(2)), 3: alive(report(3)) };
 /** Part of the report of a node whose Raft connection to the primary is down. */
 const LOST_PRIMARY = { unreachedNodes: [1] };
 
-/** Node 2 is the only standby, and node 3 is a witness. */
+/** Node 2 is the only standby, and commits wait for it. Node 3 is a witness. */
 const WITH_WITNESS = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
 /** Node 4 is a read replica. */
 const WITH_REPLICA = openState({
@@ -124,6 +128,7 @@ Deno.test("a primary without connected standbys may fail over only until failove
   const tooLong = { 1: alive(primaryReport({ standbys: [] }), { sinceCommitMs: 6000 }), ...HEALTHY_STANDBYS };
 
   assertEquals(outlookOf(recently), { kind: "due_unless_reconnected", inMs: FAILOVER_TIMEOUT_MS - 2000 });
+  // "not_failed": this is no fault for which a primary is replaced.
   assertEquals(outlookOf(tooLong), { kind: "none", why: "not_failed" });
 });
 
@@ -136,6 +141,7 @@ Deno.test("no failover is predicted while failover is paused", () => {
 });
 
 Deno.test("no failover is predicted if a standby that is down may have the only copy of a commit", () => {
+  // "uncovered": the reachable nodes may lack acknowledged commits.
   const nodes = { ...PRIMARY_UNREACHABLE, 3: agentDownFor(2000) };
 
   assertEquals(outlookOf(nodes), { kind: "none", why: "uncovered" });
@@ -164,12 +170,14 @@ Deno.test("no failover is predicted if the primary's agent was stopped on purpos
 });
 
 Deno.test("no failover is predicted if the primary will continue without its only standby", () => {
+  // "degrades": the primary stops waiting for the standby, and commits alone.
   const nodes = { 1: alive(primaryReport()), 2: cutOff(2, { forMs: 2000 }) };
 
   assertEquals(outlookOf(nodes, { cluster: WITH_WITNESS }), { kind: "none", why: "degrades" });
 });
 
 Deno.test("no failover is predicted for a full disk if no standby reports free space", () => {
+  // Neither standby sets `hasRoom`.
   const nodes = { 1: alive(primaryReport({ isDiskFull: true })), ...HEALTHY_STANDBYS };
 
   assertEquals(outlookOf(nodes), { kind: "none", why: "not_failed" });
@@ -182,6 +190,7 @@ Deno.test("a crash starts a failover at once", () => {
 });
 
 Deno.test("a failover that has started is blocked until enough nodes have reported the end of their WAL", () => {
+  // No node has reported it yet.
   const failingOver = sealingState();
 
   assertEquals(outlookOf(PRIMARY_CRASHED, { cluster: failingOver }), { kind: "blocked" });
@@ -249,6 +258,7 @@ Deno.test("a follower rules out a failover for lack of a standby only if the lea
   const leaderReachesNode3 = { ...seenByReplica, 2: cutOff(2, { forMs: 2000, unreachedNodes: [1] }) };
   const leaderLostNode3 = { ...seenByReplica, 2: cutOff(2, { forMs: 2000, unreachedNodes: [1, 3] }) };
 
+  // Without node 3, a commit may be missing. A leader that reaches it knows more, so the replica predicts nothing.
   assertEquals(outlookOf(leaderReachesNode3, { cluster: WITH_REPLICA, localId: 4 }), null);
   assertEquals(outlookOf(leaderLostNode3, { cluster: WITH_REPLICA, localId: 4 }), { kind: "none", why: "uncovered" });
 });
