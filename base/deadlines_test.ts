@@ -1,5 +1,5 @@
 // `Deadlines` tracks many deadlines that have the same timeout. `begin(expire)` starts one, and calls `expire` after
-// the timeout, unless the deadline's `met()` is called first.
+// the timeout, unless the deadline's `met()` is called first. `manualClock()` starts at 0, and `pass()` advances it.
 
 import { assertEquals } from "@std/assert";
 import { manualClock } from "../tests/kits/raft/http/clock_kit.ts";
@@ -71,7 +71,7 @@ Deno.test("Deadlines keeps to one timer when it sets it again for the next deadl
   clock.pass(TIMEOUT_MS / 2);
   deadlines.begin(() => {});
 
-  clock.pass(TIMEOUT_MS / 2);
+  clock.pass(TIMEOUT_MS / 2); // The first deadline expires, and the second is still pending.
 
   assertEquals(clock.timers(), 1);
 });

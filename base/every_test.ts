@@ -47,6 +47,7 @@ Deno.test("every() calls at multiples of its period, however late a call came", 
   clock.fireTimer({ lateMs: 600 });
   clock.fireTimer();
 
+  // 1250 is the first multiple after the start. The late call at 2600 has skipped the ticks at 2250 and 2500.
   assertEquals(callTimesMs, [1250, 1500 + 3, 1750, 2000 + 600, 2750]);
 });
 
@@ -58,7 +59,7 @@ Deno.test("every() does not call twice for a timer that ran early", () => {
   clock.fireTimer({ lateMs: -0.4 });
   clock.fireTimer();
 
-  assertEquals(callTimesMs, [249.6, 500]);
+  assertEquals(callTimesMs, [PERIOD_MS - 0.4, 2 * PERIOD_MS]);
 });
 
 Deno.test("every() can be cancelled from within a call", () => {
@@ -71,6 +72,7 @@ Deno.test("every() can be cancelled from within a call", () => {
 });
 
 Deno.test("delayToNextTick() makes ticks coincide if one period divides the other", () => {
+  // The starts lie on, before, after and between the ticks of `PERIOD_MS`.
   for (const startMs of [0, 17, 249, 251, 499.5, 1234.5]) {
     const slowTickMs = startMs + delayToNextTick(startMs, 4 * PERIOD_MS);
 

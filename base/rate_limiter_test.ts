@@ -1,3 +1,4 @@
+// `RateLimiter.admit(bytes)` lets a task begin once the previous task's bytes have used up their time at the rate.
 import { assertEquals, assertRejects } from "@std/assert";
 import type { Clock } from "./clock.ts";
 import { RateLimiter } from "./rate_limiter.ts";
@@ -39,7 +40,7 @@ Deno.test("RateLimiter releases a waiting task within a second when the limit is
 
   await limiter.admit(1_000_000, NEVER_ABORTED);
 
-  assertEquals(clock.nowMs(), 1000);
+  assertEquals(clock.nowMs(), 1000); // A waiting task reads the limit again every second.
 });
 
 Deno.test("RateLimiter rejects only the task whose wait is aborted", async () => {

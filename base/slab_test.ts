@@ -6,7 +6,7 @@ import { Slab } from "./bytes.ts";
 /** The largest allocation that shares a buffer. */
 const MAX_SHARED_BYTES = 2048;
 
-/** 5,000 sizes of 0 to 39 bytes, which together fill several buffers. */
+/** 5,000 sizes of 0 to 39 bytes, which add up to 97,500 bytes. A shared buffer holds 16,384. */
 const SMALL_SIZES = Array.from({ length: 5000 }, (_, index) => index % 40);
 
 Deno.test("Slab.allocate() returns zeros, whatever was written to earlier arrays", () => {

@@ -144,7 +144,9 @@ Deno.test("withDeadline() aborts its work with a TimeoutError at the deadline", 
 });
 
 Deno.test("withDeadline() passes on the reason of an aborted parent signal", async () => {
-  const reason = await withDeadline(systemClock(), LONG_MS, AbortSignal.abort(), waitForAbortReason);
+  const parentSignal = AbortSignal.abort(); // Its reason is an AbortError by default.
+
+  const reason = await withDeadline(systemClock(), LONG_MS, parentSignal, waitForAbortReason);
 
   assertEquals(reason, "AbortError");
 });

@@ -1,22 +1,28 @@
 import { assert, assertEquals } from "@std/assert";
 import { formatHostPort, isLoopback, isUnspecified, parseHost, parseHostPort } from "./address.ts";
 
-/** Parses an address and formats it again. Returns null if it is rejected. */
-function normalize(text: string): string | null {
-  const address = parseHostPort(text);
-  return address === null ? null : formatHostPort(address);
-}
-
 Deno.test("parseHostPort() accepts a host name or an IP address with a port", () => {
   for (const text of ["10.0.0.1:7400", "0.0.0.0:7400", "localhost:1", "my_node:7400", "[::1]:7400"]) {
-    assertEquals(normalize(text), text);
+    const address = parseHostPort(text);
+
+    assert(address !== null, text);
+    assertEquals(formatHostPort(address), text);
   }
 });
 
 Deno.test("parseHostPort() normalizes the spelling of the host", () => {
-  assertEquals(normalize("Node-1.Example.org:65535"), "node-1.example.org:65535");
-  assertEquals(normalize("[0:0::1]:7400"), "[::1]:7400");
-  assertEquals(normalize("[2001:DB8::5]:7400"), "[2001:db8::5]:7400");
+  const normalForms = {
+    "Node-1.Example.org:65535": "node-1.example.org:65535",
+    "[0:0::1]:7400": "[::1]:7400",
+    "[2001:DB8::5]:7400": "[2001:db8::5]:7400",
+  };
+
+  for (const [text, normalForm] of Object.entries(normalForms)) {
+    const address = parseHostPort(text);
+
+    assert(address !== null, text);
+    assertEquals(formatHostPort(address), normalForm);
+  }
 });
 
 Deno.test("parseHostPort() rejects a missing or invalid port", () => {

@@ -1,8 +1,9 @@
-import { assert, assertEquals, assertNotEquals, assertRejects, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertNotEquals, assertRejects, assertStringIncludes, assertThrows } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { freePorts, HIGHEST_FREE_PORT, isBlockedPort, LOWEST_FREE_PORT } from "./ports.ts";
 import type { Random } from "../random.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** A port on the Fetch standard's list of bad ports, to which `fetch()` refuses to connect. */
@@ -11,6 +12,7 @@ const BLOCKED_PORT = 10_080;
 /** A random source that makes `freePorts()` try `port` first, and random ports after it. */
 function randomStartingAt(port: number): Random & { wasUsed: boolean } {
   const portCount = HIGHEST_FREE_PORT - LOWEST_FREE_PORT + 1;
+  // Adding 0.5 aims at the middle of the port's share of the range, so that rounding cannot miss it.
   const fractionOfPort = (port - LOWEST_FREE_PORT + 0.5) / portCount;
   return {
     wasUsed: false,
@@ -68,6 +70,7 @@ Deno.test("freePorts() skips a port that the caller marks as taken", () => {
 Deno.test("freePorts() gives up if no port is free", async (t) => {
   const error = assertThrows(() => freePorts(1, { isTaken: () => true }), Error);
 
+  assertStringIncludes(error.message, "Could not find 1 free ports");
   await assertWording(t, error.message);
 });
 

@@ -67,6 +67,7 @@ Deno.test("readMemoryLimit() returns Infinity without cgroups", async () => {
 });
 
 Deno.test("readAvailableMemory() counts the page cache as available, but not shared memory", async () => {
+  // The page cache is inactive_file plus active_file. The counter "file" also includes shmem.
   const available = await readFrom(readAvailableMemory, {
     membership: "0::/\n",
     files: {
@@ -101,7 +102,9 @@ Deno.test("readAvailableMemory() is limited by an ancestor that has less left", 
   assertEquals(available, 1000 - 900);
 });
 
-// A CPU quota is the microseconds of CPU time per period. In v2, cpu.max holds "QUOTA PERIOD".
+// A CPU quota is the microseconds of CPU time per period. In v2, cpu.max holds "QUOTA PERIOD", and `cores` is
+// their ratio. `readCpuGroup()` returns null unless the process has a quota or is in a container. In v2, only a
+// container has a cpu.max at the root of its tree.
 
 Deno.test("readCpuGroup() reads the quota and the throttling of a v2 container", async () => {
   const group = await readFrom(readCpuGroup, {

@@ -1,13 +1,14 @@
 // Whatever deletes or overwrites data goes through `destroy()`. The caller has to give a reason why that data is not
 // the only good copy, and the reason is logged.
 
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { describeLogEvent } from "../log.ts";
 import { destroy, destroyPath, logDestructionTo } from "./destroy.ts";
 import { pathExists } from "./files.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** The reason for deleting temporary data. */
@@ -22,6 +23,7 @@ function captureLog(): Disposable & { readonly lines: string[] } {
 
 Deno.test("destroy() logs the reason before it acts", async (t) => {
   using log = captureLog();
+  // An epoch is the term of one primary.
   const reason = { kind: "diverged", epoch: 3, sinceLsn: 0x60 } as const;
   const readLog = (): Promise<string[]> => Promise.resolve([...log.lines]);
 
@@ -29,10 +31,11 @@ Deno.test("destroy() logs the reason before it acts", async (t) => {
 
   assertEquals(linesSeenByAction.length, 1);
   assertMatch(linesSeenByAction.join(), /^info:/);
+  assertStringIncludes(linesSeenByAction.join(), "Rewinding it (reason: the WAL after 0/60 diverges");
   await assertWording(t, linesSeenByAction);
 });
 
-Deno.test("destroy() does not compile with a reason that lacks its evidence", async () => {
+Deno.test("destroy() does not compile with an incomplete reason", async () => {
   // @ts-expect-error: it does not say which primary has the WAL.
   await destroy("Deleting it", { kind: "held_by_primary" }, () => Promise.resolve());
 });

@@ -1,5 +1,6 @@
 // A node raises the priority of its main thread, which its child processes must not inherit. A lower nice value is a
 // higher priority, and 0 is normal. Raising it needs a privilege, so which tests run depends on the user.
+// `inNewSession()` returns the command line with which a node starts a child.
 
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { getPriority } from "node:os";
@@ -7,6 +8,7 @@ import { type CommandLine, inNewSession } from "./subprocess.ts";
 import { normalNice, resetPriority, setNice } from "./priority.ts";
 
 const RAISED_NICE = -3;
+/** Linux allows no thread ID above 2 ** 22. */
 const MISSING_THREAD_ID = 0x3fffffff;
 
 /** Runs a command line that ends in `nice`, which prints its own nice value if it has no arguments. */
@@ -41,7 +43,9 @@ Deno.test("setNice() returns the error if it may not raise the priority", IF_UNP
 });
 
 Deno.test("setNice() returns the error for a thread that does not exist", () => {
-  const error = setNice(5, MISSING_THREAD_ID);
+  const loweredNice = 5; // Lowering the priority needs no privilege.
+
+  const error = setNice(loweredNice, MISSING_THREAD_ID);
 
   assertMatch(error ?? "", /ESRCH|no such process/i);
 });

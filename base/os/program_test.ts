@@ -41,6 +41,7 @@ Deno.test("backupWorkerCommand() of a binary is the binary itself", async () => 
 });
 
 Deno.test("SCRIPT_RUNTIMES of a binary are external programs", async () => {
+  // Each entry is a command line that can run a script, and starts with its program.
   assertEquals(await evaluateInBinary("program.SCRIPT_RUNTIMES.map(([name]) => name)"), ["deno", "npx"]);
 });
 
