@@ -1,10 +1,11 @@
 // `memberSettings(hostname, nodes)` configures a container from its own host name and from PGRAFT_NODES, which lists
 // the hosts of the cluster. A member is written as ID@HOST:PORT, and 7400 is the port of Raft.
 
-import { assertEquals, assertMatch, assertThrows } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes, assertThrows } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { memberSettings } from "./members.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const NO_NODES = "";
@@ -36,6 +37,7 @@ Deno.test("memberSettings() adds 1 to host numbers that count from 0, as in a St
 });
 
 Deno.test("memberSettings() has an unlisted host join the listed ones", () => {
+  // The listed host counts from 0, so db-3 is node 4. It takes its domain from that host too.
   assertEquals(memberSettings("db-3", "db-0.db"), {
     "node.id": "4",
     "node.name": "db-3",
@@ -47,17 +49,20 @@ Deno.test("memberSettings() has an unlisted host join the listed ones", () => {
 Deno.test("memberSettings() rejects two hosts with the same number", async (t) => {
   const error = assertThrows(() => memberSettings("pg1", "pg1,pg1"), Error);
 
+  assertStringIncludes(error.message, "pg1 and pg1 end in the same node number");
   await assertWording(t, error.message);
 });
 
 Deno.test("memberSettings() rejects a listed host without a number", async (t) => {
   const error = assertThrows(() => memberSettings("pg1", "pg1,db"), Error);
 
+  assertStringIncludes(error.message, "db must end in a node number");
   await assertWording(t, error.message);
 });
 
 Deno.test("memberSettings() rejects an unlisted host whose name looks generated", async (t) => {
   const error = assertThrows(() => memberSettings("c0ffee42", "pg1,pg2"), Error);
 
+  assertStringIncludes(error.message, "c0ffee42 does not match the naming pattern");
   await assertWording(t, error.message);
 });

@@ -1,9 +1,10 @@
 // pgraft's image accepts the variables and arguments of the official PostgreSQL image, and translates them to settings.
 
-import { assertEquals, assertThrows } from "@std/assert";
+import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { containerHbaSettings, newDatabaseSettings, serverArgumentSettings } from "./official_variables.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const DEFAULT_SETTINGS = {
@@ -12,24 +13,33 @@ const DEFAULT_SETTINGS = {
   "postgresql.first_database": "",
 };
 
-function settingsForInitdbArgs(args: string): Record<string, string> {
-  return newDatabaseSettings({ POSTGRES_PASSWORD: "x", POSTGRES_INITDB_ARGS: args });
+/** The environment of a new container with these arguments for initdb. The image requires a password. */
+function envWithInitdbArgs(args: string): Record<string, string> {
+  return { POSTGRES_PASSWORD: "x", POSTGRES_INITDB_ARGS: args };
 }
 
 Deno.test("newDatabaseSettings() uses the official image's defaults without initdb arguments", () => {
-  assertEquals(settingsForInitdbArgs(""), DEFAULT_SETTINGS);
+  const env = envWithInitdbArgs("");
+
+  assertEquals(newDatabaseSettings(env), DEFAULT_SETTINGS);
 });
 
 Deno.test("newDatabaseSettings() drops the initdb arguments that pgraft sets itself", () => {
-  assertEquals(settingsForInitdbArgs("-k -E UTF8 --auth-host=md5"), DEFAULT_SETTINGS);
+  const env = envWithInitdbArgs("-k -E UTF8 --auth-host=md5");
+
+  assertEquals(newDatabaseSettings(env), DEFAULT_SETTINGS);
 });
 
 Deno.test("newDatabaseSettings() takes --no-locale for the C locale", () => {
-  assertEquals(settingsForInitdbArgs("--no-locale"), { ...DEFAULT_SETTINGS, "postgresql.initdb_locale": "C" });
+  const env = envWithInitdbArgs("--no-locale");
+
+  assertEquals(newDatabaseSettings(env), { ...DEFAULT_SETTINGS, "postgresql.initdb_locale": "C" });
 });
 
 Deno.test("newDatabaseSettings() parses values that are quoted or follow a space", () => {
-  assertEquals(settingsForInitdbArgs(`--encoding='UTF-8' --locale "C.UTF-8" --wal-segsize 32`), {
+  const env = envWithInitdbArgs(`--encoding='UTF-8' --locale "C.UTF-8" --wal-segsize 32`);
+
+  assertEquals(newDatabaseSettings(env), {
     ...DEFAULT_SETTINGS,
     "postgresql.initdb_locale": "C.UTF-8",
     "postgresql.initdb_options": "--wal-segsize=32",
@@ -37,7 +47,9 @@ Deno.test("newDatabaseSettings() parses values that are quoted or follow a space
 });
 
 Deno.test("newDatabaseSettings() expands a short option with an attached value", () => {
-  assertEquals(settingsForInitdbArgs("-ELATIN1"), {
+  const env = envWithInitdbArgs("-ELATIN1");
+
+  assertEquals(newDatabaseSettings(env), {
     ...DEFAULT_SETTINGS,
     "postgresql.initdb_options": "--encoding=LATIN1",
   });
@@ -54,6 +66,7 @@ Deno.test("serverArgumentSettings() accepts each spelling of a server parameter"
 Deno.test("serverArgumentSettings() rejects other options of postgres", async (t) => {
   const error = assertThrows(() => serverArgumentSettings(["-N", "5"]), Error);
 
+  assertStringIncludes(error.message, "Invalid argument -N");
   await assertWording(t, error.message);
 });
 
@@ -61,5 +74,6 @@ Deno.test("containerHbaSettings() uses only the rules in an existing database's 
   const env = {};
   const hbaFile = "# A comment\n\nhost app app \\\n10.1.0.0/16 md5\n";
 
+  // The backslash continues the line. Each rule becomes a setting, numbered from 1.
   assertEquals(containerHbaSettings(env, hbaFile), { "postgresql.hba.image_1": "host app app 10.1.0.0/16 md5" });
 });

@@ -3,9 +3,10 @@
 // directory. From 18 on, it mounts the volume at home and uses "MAJOR/docker".
 //
 // pgraft can't use a mount point as a data directory, so it moves a database that is "at_top" of a volume down into
-// "pgdata". Unless a test says otherwise, both the image and the database have PostgreSQL 17.
+// "pgdata". A database that is "in_place" needs no move. Unless a test says otherwise, both the image and the database
+// have PostgreSQL 17.
 
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { dirname, join, relative } from "node:path";
 import { listNames } from "../../base/mod.ts";
 import { withTempDirectory } from "../../tests/kits/base/directory.ts";
@@ -13,6 +14,7 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { moveDatabaseDown } from "./move_database.ts";
 import { findVolumeLayout, type VolumeLayout, type VolumeQuery } from "./volume.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 interface Container {
@@ -105,16 +107,25 @@ Deno.test("findVolumeLayout() keeps the data directory of an upgrade that stoppe
 });
 
 Deno.test("findVolumeLayout() refuses a database of another major version", async (t) => {
-  await assertWording(t, await refusalOf({ files: ["17/docker/PG_VERSION"], major: "18" }));
+  const message = await refusalOf({ files: ["17/docker/PG_VERSION"], major: "18" });
+
+  assertStringIncludes(message, "initialized by PostgreSQL 17, but this image provides PostgreSQL 18");
+  await assertWording(t, message);
 });
 
 Deno.test("findVolumeLayout() refuses to create a database beside one in an unexpected directory", async (t) => {
-  await assertWording(t, await refusalOf({ mount: "data", files: ["data/17/docker/PG_VERSION"] }));
+  const message = await refusalOf({ mount: "data", files: ["data/17/docker/PG_VERSION"] });
+
+  assertStringIncludes(message, "unexpected directory of the volume: HOME/data/17/docker");
+  await assertWording(t, message);
 });
 
 Deno.test("findVolumeLayout() refuses a volume whose database was left in an anonymous volume", async (t) => {
   // The official image mounted its anonymous volume at "data", and only that directory remains.
-  await assertWording(t, await refusalOf({ files: ["data/.empty"] }));
+  const message = await refusalOf({ files: ["data/.empty"] });
+
+  assertStringIncludes(message, "stored the database in an anonymous volume");
+  await assertWording(t, message);
 });
 
 Deno.test("findVolumeLayout() suspects no anonymous volume if the volume was new to pgraft's image", async () => {
@@ -136,11 +147,15 @@ Deno.test("findVolumeLayout() selects whichever of an image's two versions the d
 });
 
 Deno.test("findVolumeLayout() takes the version from PG_VERSION, not from the directory's name", async () => {
+  // PG_VERSION holds 17, as every file does here.
   assertEquals(await selectedMajor({ files: ["16/docker/PG_VERSION"], major: "16", nextMajor: "17" }), "17");
 });
 
 Deno.test("findVolumeLayout() refuses a database that has neither of an image's two versions", async (t) => {
-  await assertWording(t, await refusalOf({ files: ["17/docker/PG_VERSION"], major: "18", nextMajor: "19" }));
+  const message = await refusalOf({ files: ["17/docker/PG_VERSION"], major: "18", nextMajor: "19" });
+
+  assertStringIncludes(message, "initialized by PostgreSQL 17, but this image provides PostgreSQL 18 and 19");
+  await assertWording(t, message);
 });
 
 /** A crash has interrupted the move: PG_VERSION is in the staging directory, and "base" is still at the top. */
