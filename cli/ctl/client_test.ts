@@ -21,6 +21,7 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../tests/wording/patterns/command_line.ts";
 import { EXIT } from "../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const READ = ["kv", "get", "key"];
@@ -53,47 +54,6 @@ function headerValues(node: FakeNode, name: string): (string | null)[] {
 /** Returns an address that refuses connections. */
 function closedAddress(): string {
   return `127.0.0.1:${freePort()}`;
-}
-
-/** Starts a server that accepts connections and never responds. */
-function startUnresponsiveServer(): Disposable & { readonly api: string } {
-  const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
-  return { api: `127.0.0.1:${listener.addr.port}`, [Symbol.dispose]: () => listener.close() };
-}
-
-/** Starts a server that reads each request, and then closes the connection without a response. */
-function startDroppingServer(): AsyncDisposable & { readonly api: string; countRequests(): number } {
-  const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
-  let requests = 0;
-  async function serve(): Promise<void> {
-    for await (const connection of listener) {
-      await connection.read(new Uint8Array(4096));
-      requests += 1;
-      connection.close();
-    }
-  }
-  const serving = serve();
-  return {
-    api: `127.0.0.1:${listener.addr.port}`,
-    countRequests: () => requests,
-    async [Symbol.asyncDispose](): Promise<void> {
-      listener.close();
-      await serving;
-    },
-  };
-}
-
-/** A clock whose first wait ends at once, so that the first attempt times out. Later waits take real time. */
-function clockWithOneTimeout(): Clock {
-  let nowMs = 0;
-  return {
-    nowMs: () => nowMs,
-    after: (delayMs, run) =>
-      systemClock().after(nowMs === 0 ? 0 : delayMs, () => {
-        nowMs += delayMs;
-        run();
-      }),
-  };
 }
 
 // Retries
@@ -138,35 +98,51 @@ for (const { name, command, error } of RETRIED_WRITES) {
 }
 
 const NOT_RETRIED = [
-  { name: "a missing key", command: READ, error: () => fakeProblem(404, "not_found"), exitCode: EXIT.failure },
-  { name: "a missing token", command: READ, error: () => fakeProblem(401, "unauthorized"), exitCode: EXIT.failure },
+  {
+    name: "a missing key",
+    command: READ,
+    error: () => fakeProblem(404, "not_found"),
+    exitCode: EXIT.failure,
+    message: "Detail of not_found",
+  },
+  {
+    name: "a missing token",
+    command: READ,
+    error: () => fakeProblem(401, "unauthorized"),
+    exitCode: EXIT.failure,
+    message: "Specify a token with --token-file",
+  },
   {
     name: "a compare-and-set that did not match",
     command: PUT,
     error: () => fakeProblem(412, "precondition_failed", { current: { value: "x" } }),
     exitCode: EXIT.failure,
+    message: 'Current value: {"value":"x"}',
   },
   {
     name: "a membership change of unknown outcome",
     command: MEMBERSHIP_CHANGE,
     error: unknownOutcome,
     exitCode: EXIT.unknown,
+    message: "The change may have been applied",
   },
   {
     name: "a membership change while the node stops",
     command: MEMBERSHIP_CHANGE,
     error: stopping,
     exitCode: EXIT.failure,
+    message: "Detail of stopping",
   },
   {
     name: "a response that is not from the API",
     command: READ,
     error: () => new Response("<html>", { status: 404 }),
     exitCode: EXIT.failure,
+    message: "failed with HTTP status 404",
   },
 ];
 
-for (const { name, command, error, exitCode } of NOT_RETRIED) {
+for (const { name, command, error, exitCode, message } of NOT_RETRIED) {
   Deno.test(`ctl reports ${name} without a retry`, async (t) => {
     await using node = startFakeNode(error);
 
@@ -175,6 +151,7 @@ for (const { name, command, error, exitCode } of NOT_RETRIED) {
     assertEquals(node.seen.length, 1);
     assertEquals(code, exitCode);
     assertEquals(out, "");
+    assertStringIncludes(err, message);
     await assertWording(t, maskVolatile(err));
   });
 }
@@ -343,6 +320,7 @@ Deno.test("Ctrl-C interrupts a request", async (t) => {
   });
 
   assertEquals(code, EXIT.interrupted);
+  assertStringIncludes(err, "Interrupted");
   await assertWording(t, err);
 });
 
@@ -383,7 +361,7 @@ Deno.test("ctl sends later requests to the node that responded", async () => {
     Response.json(path === "/v1/cluster" ? { leader_id: 1, has_quorum: true } : {})
   );
 
-  // This command sends two requests.
+  // This command sends two requests: for the state of the cluster, and for that of the node.
   const { code } = await runMain(["ctl", "--api", `${failing.api},${healthy.api}`, "status"]);
 
   assertEquals(code, EXIT.ok);
@@ -403,6 +381,7 @@ Deno.test("ctl does not follow a redirect", async () => {
 
 // Tokens
 
+/** A token needs at least 16 characters. */
 const TOKEN = "token-of-sixteen-or-more";
 
 /** Runs a test with the path of a file that holds `TOKEN`, and has this mode. */
@@ -444,3 +423,46 @@ Deno.test("ctl sends no Authorization header without a token", async () => {
 
   assertEquals(headerValues(node, "authorization"), [null]);
 });
+
+// Faulty servers, and a clock for them
+
+/** Starts a server that accepts connections and never responds. */
+function startUnresponsiveServer(): Disposable & { readonly api: string } {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
+  return { api: `127.0.0.1:${listener.addr.port}`, [Symbol.dispose]: () => listener.close() };
+}
+
+/** Starts a server that reads each request, and then closes the connection without a response. */
+function startDroppingServer(): AsyncDisposable & { readonly api: string; countRequests(): number } {
+  const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
+  let requests = 0;
+  async function serve(): Promise<void> {
+    for await (const connection of listener) {
+      await connection.read(new Uint8Array(4096));
+      requests += 1;
+      connection.close();
+    }
+  }
+  const serving = serve();
+  return {
+    api: `127.0.0.1:${listener.addr.port}`,
+    countRequests: () => requests,
+    async [Symbol.asyncDispose](): Promise<void> {
+      listener.close();
+      await serving;
+    },
+  };
+}
+
+/** A clock whose first wait ends at once, so that the first attempt times out. Later waits take real time. */
+function clockWithOneTimeout(): Clock {
+  let nowMs = 0;
+  return {
+    nowMs: () => nowMs,
+    after: (delayMs, run) =>
+      systemClock().after(nowMs === 0 ? 0 : delayMs, () => {
+        nowMs += delayMs;
+        run();
+      }),
+  };
+}

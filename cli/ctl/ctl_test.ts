@@ -8,6 +8,7 @@ import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { EXIT } from "../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const acceptAll = (): Response => Response.json({});
@@ -31,29 +32,33 @@ async function outputOf(line: string, response: object, io: FakeIoOptions = {}):
 
 // Requests
 
-const WRITES: [line: string, route: string, body: unknown][] = [
-  ["node add 4 h:7400", "POST /v1/nodes", { id: 4, raft_address: "h:7400" }],
-  ["add-node 4 h 7400 --role witness", "POST /v1/nodes", { id: 4, raft_address: "h:7400", role: "witness" }],
-  [
-    "node add 4 h:1 --expected-configuration 5",
-    "POST /v1/nodes",
-    { id: 4, raft_address: "h:1", expected_configuration_index: 5 },
-  ],
-  ["node remove 4 -y", "DELETE /v1/nodes/4", null],
-  ["remove-node 4 --force --yes", "DELETE /v1/nodes/4?force=true", null],
-  ["raft promote 4", "POST /v1/nodes/4/promote", {}],
-  ["raft transfer", "POST /v1/transfer", {}],
-  ["raft transfer 2", "POST /v1/transfer", { target: 2 }],
-  ["raft election", "POST /v1/election", {}],
-  ["raft snapshot", "POST /v1/snapshot", {}],
-  ["raft log append x", "POST /v1/log", { data: "x" }],
-  ["kv put k v --if-revision 0", "PUT /v1/kv/k", { value: "v", if_revision: 0 }],
-  ["kv cas k old new", "PUT /v1/kv/k", { value: "new", if_value: "old" }],
-  ["kv delete k", "DELETE /v1/kv/k", null],
-  ["kv delete k --if-revision 7", "DELETE /v1/kv/k?if_revision=7", null],
+const WRITES = [
+  { line: "node add 4 h:7400", route: "POST /v1/nodes", body: { id: 4, raft_address: "h:7400" } },
+  {
+    line: "add-node 4 h 7400 --role witness",
+    route: "POST /v1/nodes",
+    body: { id: 4, raft_address: "h:7400", role: "witness" },
+  },
+  {
+    line: "node add 4 h:1 --expected-configuration 5",
+    route: "POST /v1/nodes",
+    body: { id: 4, raft_address: "h:1", expected_configuration_index: 5 },
+  },
+  { line: "node remove 4 -y", route: "DELETE /v1/nodes/4", body: null },
+  { line: "remove-node 4 --force --yes", route: "DELETE /v1/nodes/4?force=true", body: null },
+  { line: "raft promote 4", route: "POST /v1/nodes/4/promote", body: {} },
+  { line: "raft transfer", route: "POST /v1/transfer", body: {} },
+  { line: "raft transfer 2", route: "POST /v1/transfer", body: { target: 2 } },
+  { line: "raft election", route: "POST /v1/election", body: {} },
+  { line: "raft snapshot", route: "POST /v1/snapshot", body: {} },
+  { line: "raft log append x", route: "POST /v1/log", body: { data: "x" } },
+  { line: "kv put k v --if-revision 0", route: "PUT /v1/kv/k", body: { value: "v", if_revision: 0 } },
+  { line: "kv cas k old new", route: "PUT /v1/kv/k", body: { value: "new", if_value: "old" } },
+  { line: "kv delete k", route: "DELETE /v1/kv/k", body: null },
+  { line: "kv delete k --if-revision 7", route: "DELETE /v1/kv/k?if_revision=7", body: null },
 ];
 
-for (const [line, route, body] of WRITES) {
+for (const { line, route, body } of WRITES) {
   Deno.test(`ctl ${line} sends its write as JSON with an idempotency key`, async () => {
     const request = await requestOf(line.split(" "));
 
@@ -64,6 +69,7 @@ for (const [line, route, body] of WRITES) {
   });
 }
 
+// Without -n, a list is limited to 100 items.
 const READS: [line: string, route: string][] = [
   ["kv get k --stale", "GET /v1/kv/k?stale=true"],
   ["kv list", "GET /v1/kv?limit=100"],
@@ -124,11 +130,17 @@ Deno.test("kv put --file keeps a byte order mark", async () => {
 // Output
 
 Deno.test("kv put reports a new key", async (t) => {
-  await assertWording(t, await outputOf("kv put k v", { revision: 5, created: true }));
+  const out = await outputOf("kv put k v", { revision: 5, created: true });
+
+  assertStringIncludes(out, "Created at revision 5");
+  await assertWording(t, out);
 });
 
 Deno.test("kv put reports a changed key", async (t) => {
-  await assertWording(t, await outputOf("kv put k v", { revision: 6, created: false }));
+  const out = await outputOf("kv put k v", { revision: 6, created: false });
+
+  assertStringIncludes(out, "Changed at revision 6");
+  await assertWording(t, out);
 });
 
 Deno.test("kv put -q prints nothing", async () => {
@@ -148,6 +160,7 @@ Deno.test("kv get prints the exact value to a pipe", async () => {
 });
 
 Deno.test("kv get escapes control characters on a terminal", async () => {
+  // On a terminal, a line break is added after the value.
   assertEquals(await outputOf("kv get k", { value: "a\x1b[2J\n" }, { isTerminal: true }), "a\\u001b[2J\n\n");
 });
 
@@ -160,19 +173,31 @@ Deno.test("kv get --base64 encodes the value", async () => {
 });
 
 Deno.test("kv delete reports a deleted key", async (t) => {
-  await assertWording(t, await outputOf("kv delete k", { revision: 7, deleted: 1 }));
+  const out = await outputOf("kv delete k", { revision: 7, deleted: 1 });
+
+  assertStringIncludes(out, "Deleted at revision 7");
+  await assertWording(t, out);
 });
 
 Deno.test("kv delete succeeds for a key that does not exist", async (t) => {
-  await assertWording(t, await outputOf("kv delete k", { revision: 7, deleted: 0 }));
+  const out = await outputOf("kv delete k", { revision: 7, deleted: 0 });
+
+  assertStringIncludes(out, "The key does not exist");
+  await assertWording(t, out);
 });
 
 Deno.test("kv list prints only the header if there are no keys", async (t) => {
-  await assertWording(t, await outputOf("kv list", { kvs: [] }));
+  const out = await outputOf("kv list", { kvs: [] });
+
+  assertEquals(out, "KEY  MOD_REVISION  VALUE\n");
+  await assertWording(t, out);
 });
 
 Deno.test("kv list keeps each value on one line", async (t) => {
-  await assertWording(t, await outputOf("kv list", { kvs: [{ key: "k", mod_revision: 3, value: "a\nb" }] }));
+  const out = await outputOf("kv list", { kvs: [{ key: "k", mod_revision: 3, value: "a\nb" }] });
+
+  assertStringIncludes(out, String.raw`a\u000ab`);
+  await assertWording(t, out);
 });
 
 Deno.test("kv list --keys prints one line for each key", async () => {
@@ -183,11 +208,15 @@ Deno.test("kv list --keys prints one line for each key", async () => {
 Deno.test("kv list notes that the result was truncated", async (t) => {
   const { err } = await ctl(["kv", "list", "-n1"], () => Response.json({ kvs: [{ key: "k" }], more: true }));
 
+  assertStringIncludes(err, "increase --limit");
   await assertWording(t, err);
 });
 
 Deno.test("raft transfer reports the new leader", async (t) => {
-  await assertWording(t, await outputOf("raft transfer", { leader_id: 2, term: 7 }));
+  const out = await outputOf("raft transfer", { leader_id: 2, term: 7 });
+
+  assertStringIncludes(out, "node 2 is the Raft leader in term 7");
+  await assertWording(t, out);
 });
 
 Deno.test("raft log append prints the entry's index, even with -q", async () => {
@@ -206,24 +235,32 @@ Deno.test("raft log read lists the entries, with binary data as base64", async (
 });
 
 Deno.test("raft log wait reports that the entry is applied", async (t) => {
-  await assertWording(t, await outputOf("raft log wait 7", { index: 7 }));
+  const out = await outputOf("raft log wait 7", { index: 7 });
+
+  assertStringIncludes(out, "Entry 7 is applied");
+  await assertWording(t, out);
 });
 
 // Errors
 
 const USAGE_ERRORS = [
-  { name: "kv put needs a value", line: "kv put k" },
-  { name: "kv put rejects a value together with --file", line: "kv put k v --file text" },
-  { name: "kv put --base64 rejects invalid base64", line: "kv put k %% --base64" },
-  { name: "node add rejects an address without a port", line: "node add 4 h" },
+  { name: "kv put needs a value", line: "kv put k", message: "VALUE is missing" },
+  {
+    name: "kv put rejects a value together with --file",
+    line: "kv put k v --file text",
+    message: "both VALUE and --file",
+  },
+  { name: "kv put --base64 rejects invalid base64", line: "kv put k %% --base64", message: "not valid base64" },
+  { name: "node add rejects an address without a port", line: "node add 4 h", message: "expected HOST:PORT" },
 ];
 
-for (const { name, line } of USAGE_ERRORS) {
+for (const { name, line, message } of USAGE_ERRORS) {
   Deno.test(name, async (t) => {
     const { code, err, seen } = await ctl(line.split(" "), acceptAll, { files: { text: "content" } });
 
     assertEquals(code, EXIT.usage);
     assertEquals(seen, []);
+    assertStringIncludes(err, message);
     await assertWording(t, err);
   });
 }
@@ -232,6 +269,7 @@ Deno.test("kv put --file names a file that does not exist", async (t) => {
   const { code, err } = await ctl(["kv", "put", "k", "--file", "nowhere"], acceptAll);
 
   assertEquals(code, EXIT.failure);
+  assertStringIncludes(err, "Could not read file nowhere");
   await assertWording(t, err);
 });
 

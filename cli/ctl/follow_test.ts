@@ -15,6 +15,7 @@ import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { EXIT } from "../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const HEADERS = { "content-type": "text/event-stream" };
@@ -62,6 +63,7 @@ Deno.test("watch resumes after the last change when its stream breaks", async (t
   assertEquals(seen.map(({ headers }) => headers.get("last-event-id")), [null, "7"]);
   assertEquals(code, EXIT.interrupted);
   assertEquals(out, "7  put  k7  v\n8  put  k8  v\n9  put  k9  v\n");
+  assertStringIncludes(err, "reconnecting");
   await assertWording(t, maskVolatile(err));
 });
 
@@ -122,7 +124,7 @@ Deno.test("watch --json prints whole revisions", async () => {
   assertEquals(JSON.parse(out), DELETION);
 });
 
-/** The first event of a stream, which describes the node's current state. */
+/** The first event of a stream, which describes the node's current state. The IDs of events are arbitrary. */
 const NOW_EVENT = event("now", "aaaaaaaa-4", {
   node: 1,
   stage: "running",
@@ -157,6 +159,8 @@ Deno.test("logs events --once prints the past events on stdout, and the node's s
   const { code, out, err } = await ctl(["logs", "events", "--once"], () => endingStream(NOW_EVENT, LEADER_EVENT));
 
   assertEquals(code, EXIT.ok);
+  assertStringIncludes(out, "node 2 leads in term 3");
+  assertStringIncludes(err, "Following node 1, which is running");
   await assertWording(t, out);
   await assertWording(t, maskVolatile(err));
 });
@@ -191,6 +195,7 @@ for (const command of ["kv watch", "logs events"]) {
     const { code, err } = await runMain(["ctl", "--api", closedAddress, ...command.split(" ")]);
 
     assertEquals(code, EXIT.failure);
+    assertStringIncludes(err, `Could not connect to pgraft at ${closedAddress}`);
     await assertWording(t, maskVolatile(err));
   });
 }

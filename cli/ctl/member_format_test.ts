@@ -1,6 +1,6 @@
 // The cells and phrases from which `ctl status` is built. `sampleOf()` fills the fields that a test omits.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { describeQuorum, formatRoundedBytes } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type MemberJson } from "../../server/status/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
@@ -8,13 +8,15 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { formatMemberState, postgresCells } from "./member_format.ts";
 import { formatPhases } from "./phases.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const REACHABLE = { status_message: null, status_code: null };
 const PRIMARY = { ...REACHABLE, id: 1, role: "primary", timeline: 2, lag_bytes: 0 };
-const SYNC_STANDBY = { ...REACHABLE, id: 2, role: "standby", state: "streaming", timeline: 2, lag_bytes: 1536 };
+const SYNC_STANDBY = { ...REACHABLE, id: 2, role: "standby", state: "streaming", timeline: 2, lag_bytes: 1.5 * 1024 };
 const WITNESS = { id: 3, role: "none" };
 
+/** Only `SYNC_STANDBY` is listed as synchronous. */
 const CLUSTER = sampleOf(CLUSTER_RESPONSE, {
   primary: { id: PRIMARY.id, epoch: 3, timeline: 2, lsn: "0/3000060" },
   sync: { mode: "quorum", standbys: [SYNC_STANDBY.id], required: 1, degraded: false },
@@ -56,14 +58,14 @@ Deno.test("formatRoundedBytes() shows an amount below 1 kB exactly", () => {
   assertEquals(formatRoundedBytes(1023), "1023 B");
 });
 
-Deno.test("formatRoundedBytes() shows one decimal for a small number of its unit", () => {
+Deno.test("formatRoundedBytes() shows one decimal below 100 of its unit", () => {
   assertEquals(formatRoundedBytes(1024), "1.0 kB");
   assertEquals(formatRoundedBytes(1.5 * 1024), "1.5 kB");
   assertEquals(formatRoundedBytes(16 * 1024 ** 2), "16.0 MB");
   assertEquals(formatRoundedBytes(32 * 1024 ** 4), "32.0 TB");
 });
 
-Deno.test("formatRoundedBytes() shows no decimal for a large number of its unit", () => {
+Deno.test("formatRoundedBytes() shows no decimal from 100 of its unit on", () => {
   assertEquals(formatRoundedBytes(150 * 1024), "150 kB");
 });
 
@@ -72,20 +74,34 @@ Deno.test("formatRoundedBytes() has no unit above TB", () => {
 });
 
 Deno.test("describeQuorum() lists the standbys that commits wait for", async (t) => {
-  await assertWording(t, {
+  // The arguments are how many standbys must confirm a commit, and which ones can.
+  const phrases = {
     "0 of []": describeQuorum(0, []),
     "1 of []": describeQuorum(1, []),
     "1 of [c]": describeQuorum(1, ["c"]),
     "1 of [a,c]": describeQuorum(1, ["a", "c"]),
     "2 of [a,c]": describeQuorum(2, ["a", "c"]),
     "2 of [a,b,c]": describeQuorum(2, ["a", "b", "c"]),
+  };
+
+  assertEquals(phrases, {
+    "0 of []": "no standby",
+    "1 of []": "the first standby",
+    "1 of [c]": "c",
+    "1 of [a,c]": "a or c",
+    "2 of [a,c]": "a and c",
+    "2 of [a,b,c]": "any 2 of a, b, c",
   });
+  await assertWording(t, phrases);
 });
 
 Deno.test("formatPhases() omits the phases of a failover whose duration is unknown", async (t) => {
   const phases_ms = { detect: 0, compare: 30, promote: null, verify: null, open: null };
 
-  await assertWording(t, formatPhases({ phases_ms }));
+  const text = formatPhases({ phases_ms });
+
+  assertEquals(text, "detect 0 ms, compare 30 ms");
+  await assertWording(t, text);
 });
 
 Deno.test("formatPhases() is empty without a record of the failover", () => {
@@ -118,24 +134,36 @@ Deno.test("formatMemberState() shows no progress until a clone's size is known",
 Deno.test("formatMemberState() shows a clone's progress in detail", async (t) => {
   const transfer_progress = progress({ done: 459, total: 1000, remainingMs: 180_000 });
 
-  await assertWording(t, formatMemberState({ state: "cloning", transfer_progress }));
+  const text = formatMemberState({ state: "cloning", transfer_progress });
+
+  assertEquals(text, "cloning 45 % from node2, 459 B compared, 45 B sent, 3 min left");
+  await assertWording(t, text);
 });
 
 Deno.test("formatMemberState() shows only a rounded percentage if it is given a step", async (t) => {
   const transfer_progress = progress({ done: 459, total: 1000, remainingMs: 180_000 });
   const stepPercent = 10;
 
-  await assertWording(t, formatMemberState({ state: "cloning", transfer_progress }, stepPercent));
+  const text = formatMemberState({ state: "cloning", transfer_progress }, stepPercent);
+
+  assertEquals(text, "cloning 40 % from node2");
+  await assertWording(t, text);
 });
 
 Deno.test("formatMemberState() stops at 100 % if the source has grown", async (t) => {
   const transfer_progress = progress({ done: 9, total: 8 });
 
-  await assertWording(t, formatMemberState({ state: "cloning", transfer_progress }));
+  const text = formatMemberState({ state: "cloning", transfer_progress });
+
+  assertStringIncludes(text, "cloning 100 %");
+  await assertWording(t, text);
 });
 
 Deno.test("formatMemberState() shows the progress of a running node as catching up", async (t) => {
   const transfer_progress = progress({ done: 1, total: 2 });
 
-  await assertWording(t, formatMemberState({ state: "running", transfer_progress }));
+  const text = formatMemberState({ state: "running", transfer_progress });
+
+  assertEquals(text, "catching up 50 % from node2");
+  await assertWording(t, text);
 });

@@ -1,10 +1,11 @@
 // `ctl --cluster NAME` takes its connection settings from the section [NAME] of the user's ctl.conf.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { EXIT } from "../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const HOME = "/home/dba";
@@ -33,17 +34,29 @@ Deno.test("--cluster overrides the connection settings of the environment", asyn
 });
 
 Deno.test("--cluster reports a cluster that ctl.conf does not have", async (t) => {
-  await assertWording(t, await errorWith("[test]\napi = a"));
+  const err = await errorWith("[test]\napi = a");
+
+  assertStringIncludes(err, 'has no address for the cluster "prod"');
+  await assertWording(t, err);
 });
 
 Deno.test("--cluster reports an unknown setting", async (t) => {
-  await assertWording(t, await errorWith("[prod]\napi = a\ntoken = x"));
+  const err = await errorWith("[prod]\napi = a\ntoken = x");
+
+  assertStringIncludes(err, "ctl.conf:3: Unknown setting token");
+  await assertWording(t, err);
 });
 
 Deno.test("--cluster reports an invalid address", async (t) => {
-  await assertWording(t, await errorWith("[prod]\napi = a:b"));
+  const err = await errorWith("[prod]\napi = a:b");
+
+  assertStringIncludes(err, "ctl.conf:2: Invalid value for api");
+  await assertWording(t, err);
 });
 
 Deno.test("--cluster reports a missing file, with its path relative to ctl.conf resolved", async (t) => {
-  await assertWording(t, await errorWith("[prod]\napi = a\nca_file = ca.crt"));
+  const err = await errorWith("[prod]\napi = a\nca_file = ca.crt");
+
+  assertStringIncludes(err, `Could not read file ${HOME}/.config/pgraft/ca.crt`);
+  await assertWording(t, err);
 });

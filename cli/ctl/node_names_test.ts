@@ -7,6 +7,7 @@ import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { EXIT } from "../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const NODES = [{ id: 1, name: "node1" }, { id: 2, name: "twin" }, { id: 3, name: "twin" }];
@@ -43,6 +44,7 @@ Deno.test("ctl rejects an unknown node name", async (t) => {
 
   assertEquals(code, EXIT.failure);
   assertEquals(seen.map(({ path }) => path), ["/v1/nodes"]);
+  assertStringIncludes(err, 'Node "node9" does not exist');
   await assertWording(t, err);
 });
 
@@ -51,6 +53,7 @@ Deno.test("ctl rejects a name that two nodes have", async (t) => {
 
   assertEquals(code, EXIT.failure);
   assertEquals(seen.map(({ path }) => path), ["/v1/nodes"]);
+  assertStringIncludes(err, 'Node name "twin" is ambiguous');
   await assertWording(t, err);
 });
 

@@ -4,7 +4,7 @@
 // `routerIn(STATE)` is a standalone router whose self-test is in that state. By default it has the token "web", and the
 // same version as the node, 0.10.0.
 
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { STATUS_RESPONSE } from "../../server/platform/http/schemas.ts";
 import type { RoutersJson } from "../../server/status/router_schemas.ts";
 import { CLUSTER_RESPONSE, NODES_RESPONSE } from "../../server/status/schemas.ts";
@@ -15,6 +15,7 @@ import { routerIn, routersWith } from "../../tests/kits/server/router_poll_kit.t
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { EXIT } from "../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const FAILING = routerIn("failing", { address: "10.0.0.5", token: "shop" });
@@ -47,6 +48,10 @@ Deno.test("status shows the self-tests of the standalone routers, and of a node'
 
   const { out } = await ctl(["status"], clusterWith({ ...ROUTERS, nodes: [routerOfNode] }));
 
+  assertMatch(out, /node1 .* intermittent/);
+  assertMatch(out, /10\.0\.0\.5 .* failing/);
+  assertMatch(out, /10\.0\.0\.7 .* no contact for 3 min/);
+  assertMatch(out, /10\.0\.0\.9 .* passing/);
   await assertWording(t, out);
 });
 
@@ -58,6 +63,9 @@ const MANY_ROUTERS = routersWith(
 Deno.test("status summarizes many routers", async (t) => {
   const { out } = await ctl(["status"], clusterWith(MANY_ROUTERS));
 
+  // Ten of the 41 routers are listed.
+  assertStringIncludes(out, "31 more routers not shown");
+  assertStringIncludes(out, "token web: 40 routers");
   await assertWording(t, out);
 });
 
@@ -73,6 +81,8 @@ Deno.test("token revoke needs a confirmation for a token that routers use", asyn
 
   assertEquals(result.code, EXIT.usage);
   assert(!hasRevoked(result));
+  // `FAILING` has another token, and `OUT_OF_CONTACT` does not count.
+  assertStringIncludes(result.err, "Token web is in use by 3 routers");
   await assertWording(t, result.err);
 });
 
@@ -100,6 +110,7 @@ Deno.test("token revoke --dry-run only lists the routers, even with --yes", asyn
 Deno.test("token revoke --dry-run does not call a token unused if the node is too old to know", async (t) => {
   const { out } = await ctl(["token", "revoke", "web", "--dry-run"], clusterWith(undefined));
 
+  assertStringIncludes(out, "No router is known to use token web");
   await assertWording(t, out);
 });
 
@@ -107,5 +118,7 @@ Deno.test("upgrade --check lists outdated routers without waiting for them", asy
   const { code, out } = await ctl(["upgrade", "--check"], clusterWith(ROUTERS));
 
   assertEquals(code, EXIT.ok);
+  assertEquals(out.match(/^10\.0\.0\.\d/gm), [UNKNOWN.address, OUTDATED.address]);
+  assertStringIncludes(out, "The upgrade can proceed");
   await assertWording(t, out);
 });

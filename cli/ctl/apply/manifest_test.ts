@@ -1,7 +1,7 @@
 // `ctl config apply` makes a cluster match a YAML file, the manifest. `settingsToSend()` returns the changes to the
 // configuration that this takes, in which null resets a setting.
 
-import { assert, assertEquals, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { UPGRADE_API } from "../../../server/upgrade/schemas.ts";
 import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
@@ -11,29 +11,28 @@ import { CommandFailure } from "../../framework/failure.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parseManifest, settingsToSend } from "./manifest.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** The parameter in which `config apply` records the names of the settings that came from the manifest. */
 const MANAGED = "pgraft_apply.parameters";
 
-/** The cluster's configuration. An earlier manifest has set everything but `jit`, which was set by hand. */
+/** The cluster's configuration. An earlier manifest has set the settings that `MANAGED` lists. */
 const CONFIG = {
   cluster: { synchronous_mode: "strict", "router.max_lag": "4MB" },
   parameters: { work_mem: "8MB", jit: "off", [MANAGED]: "router.max_lag synchronous_mode work_mem" },
   hba: [{ name: "office", rule: "host all all all reject" }],
 };
 
-function changesFor(manifest: string): Record<string, unknown> {
-  return Object.fromEntries(settingsToSend(CONFIG, parseManifest(manifest)));
-}
-
 Deno.test("settingsToSend() leaves a section alone that the manifest omits", () => {
-  assertEquals(changesFor("{}"), {});
+  assertEquals(settingsToSend(CONFIG, parseManifest("{}")), []);
 });
 
 Deno.test("settingsToSend() resets the settings that were removed from the manifest, but not one set by hand", () => {
-  // synchronous_mode stays too, because it cannot be unset.
-  assertEquals(changesFor("parameters: {}"), { "router.max_lag": null, work_mem: null, [MANAGED]: null });
+  const changes = settingsToSend(CONFIG, parseManifest("parameters: {}"));
+
+  // jit was set by hand. synchronous_mode stays too, because it cannot be unset.
+  assertEquals(Object.fromEntries(changes), { "router.max_lag": null, work_mem: null, [MANAGED]: null });
 });
 
 Deno.test("settingsToSend() keeps backup encryption and retention when they are removed from the manifest", () => {
@@ -47,8 +46,10 @@ Deno.test("settingsToSend() keeps backup encryption and retention when they are 
 });
 
 Deno.test("settingsToSend() records parameter names in lower case", () => {
-  assertEquals(changesFor("parameters: { TimeZone: UTC, work_mem: 64 }"), {
-    "router.max_lag": null,
+  const changes = settingsToSend(CONFIG, parseManifest("parameters: { TimeZone: UTC, work_mem: 64 }"));
+
+  assertEquals(Object.fromEntries(changes), {
+    "router.max_lag": null, // Only the earlier manifest has it.
     work_mem: "64",
     timezone: "UTC",
     [MANAGED]: "timezone work_mem",
@@ -56,7 +57,9 @@ Deno.test("settingsToSend() records parameter names in lower case", () => {
 });
 
 Deno.test("settingsToSend() replaces all HBA rules with those of the manifest", () => {
-  assertEquals(changesFor("hba: [first rule, second rule]"), {
+  const changes = settingsToSend(CONFIG, parseManifest("hba: [first rule, second rule]"));
+
+  assertEquals(Object.fromEntries(changes), {
     "hba.office": null,
     "hba.applied_1": "first rule",
     "hba.applied_2": "second rule",
@@ -65,20 +68,25 @@ Deno.test("settingsToSend() replaces all HBA rules with those of the manifest", 
 });
 
 const INVALID_MANIFESTS = [
-  { name: "an empty file", manifest: "" },
-  { name: "malformed YAML", manifest: "a: [" },
-  { name: "an unknown key", manifest: "node: [a]" },
-  { name: "an empty list of nodes", manifest: "nodes: []" },
-  { name: "an empty list of HBA rules", manifest: "hba: []" },
-  { name: "a minor version in upgrade_to", manifest: "upgrade_to: 18.1" },
-  { name: "a password in plain text", manifest: "users: { a: { password: b } }" },
-  { name: "a list as a parameter's value", manifest: "parameters: { a: [1] }" },
+  { name: "an empty file", manifest: "", problem: "the input is empty" },
+  { name: "malformed YAML", manifest: "a: [", problem: "Invalid YAML" },
+  { name: "an unknown key", manifest: "node: [a]", problem: "node: unknown key" },
+  { name: "an empty list of nodes", manifest: "nodes: []", problem: "nodes: must not be empty" },
+  { name: "an empty list of HBA rules", manifest: "hba: []", problem: "hba: must not be empty" },
+  { name: "a minor version in upgrade_to", manifest: "upgrade_to: 18.1", problem: "upgrade_to: Invalid integer" },
+  {
+    name: "a password in plain text",
+    manifest: "users: { a: { password: b } }",
+    problem: "users.a.password: unknown key",
+  },
+  { name: "a list as a parameter's value", manifest: "parameters: { a: [1] }", problem: "parameters.a: Invalid type" },
 ];
 
-for (const { name, manifest } of INVALID_MANIFESTS) {
+for (const { name, manifest, problem } of INVALID_MANIFESTS) {
   Deno.test(`parseManifest() rejects ${name}`, async (t) => {
     const error = assertThrows(() => parseManifest(manifest), CommandFailure);
 
+    assertStringIncludes(error.text, problem);
     await assertWording(t, error.message);
   });
 }
@@ -140,6 +148,7 @@ Deno.test("config apply fails instead of repeating an upgrade that was rolled ba
 });
 
 Deno.test("config apply removes the old primary even if an unintended node took over", async () => {
+  // A healthy cluster of three nodes, whose first is the primary. The manifest below leaves that one out.
   const cluster = { ...factsWith({}), findings: [] };
   const { primary, members: [oldPrimary, target, other] } = cluster;
   assert(primary && oldPrimary && target && other);
@@ -147,6 +156,7 @@ Deno.test("config apply removes the old primary even if an unintended node took 
     if (method === "GET") return Response.json(cluster);
     // The switchover is reported as failed, because `other` has become the primary instead of `target`.
     if (path === "/v1/switchover") cluster.primary = { ...primary, id: other.id };
+    // The removal is refused too. All that matters is that it is requested.
     return fakeProblem(409, "conflict");
   };
 

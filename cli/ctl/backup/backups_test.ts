@@ -1,12 +1,13 @@
 // `ctl backup list`, against a fake node. An archive is one cluster's backups and WAL in the backup repository, and a
 // kept backup is exempt from expiry. `sampleOf()` fills the fields that a test omits with empty values.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { BACKUPS_RESPONSE } from "../../../server/backup/schemas.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** Returns what `backup list` prints for this response of the API. */
@@ -17,6 +18,7 @@ async function listBackups(backups: object): Promise<string> {
 
 Deno.test("backup list does not contradict its warning that the backups may not be restorable", async (t) => {
   const warning = "Backups may not be restorable: a test restore has failed";
+  // The archive has a recovery window, which the output must not present as restorable.
   const backups = sampleOf(BACKUPS_RESPONSE, { health: { text: warning }, archive: { restorable_from_ms: 1000 } });
 
   const out = await listBackups(backups);
@@ -36,5 +38,7 @@ Deno.test("backup list shows the kept backups of other archives by name, or else
 
   const out = await listBackups({ ...sampleOf(BACKUPS_RESPONSE, {}), other_archives: [otherArchive] });
 
+  assertStringIncludes(out, "the kept backup end-of-year");
+  assertStringIncludes(out, "the kept backup 2");
   await assertWording(t, out);
 });

@@ -22,12 +22,13 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 import { COMMAND_LINE } from "../../../tests/wording/patterns/command_line.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const MENTIONS_DATA_LOSS = /may be lost/;
 const SYNC_RULE = "node 1 needs 1 of 2, 3 (epoch 3)";
 
-/** The history's record of a switchover from node 1 to node 2. */
+/** The history's record of a switchover from node 1 to node 2. Its figures are arbitrary. */
 const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   epoch: 4,
   kind: "switchover",
@@ -42,6 +43,7 @@ const RECORD = sampleOf(HISTORY_RESPONSE.entries.history.item, {
   downtime_ms: 77,
   discarded_wal: [{ id: 1, bytes: 2048, commits: 3 }],
 });
+/** The node's response to every switchover and failover: node 2 has become the primary. */
 const PRIMARY_CHANGE = { primary: 2, epoch: 4, record: RECORD };
 
 const PRIMARY = { node_id: 1, code: "primary", text: "node 1 is the primary" };
@@ -65,7 +67,6 @@ const ARCHIVE_WARNING = "The archive has more";
 
 const NODE = fakeRoutes({
   "GET /v1/explain": EXPLANATION,
-  "GET /v1/failover/history": { history: [RECORD] },
   "GET /v1/cluster": { primary: { id: 1 } },
   "POST /v1/switchover": PRIMARY_CHANGE,
   "POST /v1/failover": PRIMARY_CHANGE,
@@ -100,6 +101,7 @@ for (const { line, route, body } of REQUESTS) {
     assertEquals(changesIn(seen), [{ route, body }]);
     assertEquals(code, EXIT.ok);
     assertEquals(err, "");
+    assertStringIncludes(out, "node 2 is the primary now");
     await assertWording(t, out);
   });
 }
@@ -121,6 +123,7 @@ Deno.test("switchover without a terminal needs --yes", async () => {
 Deno.test("a confirmed switchover applies only to the primary that the prompt named", async (t) => {
   const { err, seen } = await ctl(["switchover"], NODE, { typed: "y" });
 
+  assertStringIncludes(err, "will replace node 1 as the primary");
   await assertWording(t, err);
   assertEquals(seen.at(-1)?.body, { from: 1 });
 });
@@ -140,6 +143,7 @@ for (const answer of ["y", "YES"]) {
 
     assertEquals(code, EXIT.ok);
     assertEquals(changesIn(seen).length, 1);
+    assertStringIncludes(err, "Continue? [y/N]");
     await assertWording(t, err);
   });
 }
@@ -150,6 +154,7 @@ for (const answer of ["n", "", "yesterday"]) {
 
     assertEquals(code, EXIT.failure);
     assertEquals(changesIn(seen), []);
+    assertStringIncludes(err, "Canceled; nothing was changed");
     await assertWording(t, err);
   });
 }
@@ -188,6 +193,7 @@ Deno.test("failover --allow-data-loss passes the permission on to the node", asy
 Deno.test("failover --allow-data-loss warns to power off the old primary, even with --yes", async (t) => {
   const { err } = await ctl(["failover", "2", "--allow-data-loss", "--yes"], NODE);
 
+  assertStringIncludes(err, "its host must be powered off");
   await assertWording(t, err);
 });
 
@@ -210,6 +216,8 @@ Deno.test("failover names the nodes and the rules when it is refused because com
 
   assertEquals(code, EXIT.failure);
   assertStringIncludes(err, detail);
+  assertStringIncludes(err, "stopped receiving WAL: node 1, node 2");
+  assertStringIncludes(err, SYNC_RULE);
   await assertWording(t, maskVolatile(err));
 });
 
@@ -285,9 +293,13 @@ function nodeWithHistory(...history: object[]): FakeResponder {
 }
 
 Deno.test("history shows the changes as an aligned table", async (t) => {
-  const { code, out } = await ctl(["history", "--wide"], NODE);
+  const node = nodeWithHistory({ ...RECORD, kind: "switchover", from: 1, to: 2, timeline: 3, downtime_ms: 77 });
+
+  const { code, out } = await ctl(["history", "--wide"], node);
 
   assertEquals(code, EXIT.ok);
+  assertStringIncludes(out, "KIND        FROM    TO      TIMELINE  DOWNTIME");
+  assertStringIncludes(out, "switchover  node 1  node 2  3         77 ms");
   await assertWording(t, out);
 });
 
@@ -304,6 +316,9 @@ Deno.test("history shows a forced change that ended without a primary", async (t
 
   const { out } = await ctl(["history", "--wide"], node);
 
+  assertStringIncludes(out, "FROM    TO  TIMELINE  DOWNTIME");
+  assertStringIncludes(out, "node 1  -   -         -");
+  assertStringIncludes(out, "commits confirmed only by unavailable nodes");
   await assertWording(t, out);
 });
 
@@ -312,6 +327,7 @@ Deno.test("history warns that a failover with synchronous mode off may have lost
 
   const { out } = await ctl(["history"], node);
 
+  assertStringIncludes(out, "the latest commits, because the synchronous mode was off");
   await assertWording(t, out);
 });
 
@@ -336,6 +352,10 @@ Deno.test("failover status shows the phase, the nodes, the synchronous rules and
   const { code, out } = await ctl(["failover", "status"], NODE);
 
   assertEquals(code, EXIT.ok);
+  assertStringIncludes(out, "State: primary established"); // The phase "running".
+  for (const { text } of EXPLANATION.nodes) assertStringIncludes(out, text);
+  assertStringIncludes(out, SYNC_RULE);
+  assertStringIncludes(out, "Findings:\n  Nothing is to be done");
   await assertWording(t, out);
 });
 
@@ -348,6 +368,7 @@ Deno.test("failover status shows only the last known state without a quorum", as
   const { out } = await ctl(["failover", "status"], node);
 
   assertStringIncludes(out, STANDBY.text);
+  // The findings and the next action may be out of date.
   assertNotMatch(out, /Nothing is to be done|attempt|Next action/);
   await assertWording(t, out);
 });
@@ -365,6 +386,7 @@ Deno.test("failover status describes a failover in progress without protocol ter
   const { out } = await ctl(["failover", "status"], node);
 
   assertNotMatch(out, protocolTerms);
+  assertStringIncludes(out, "stopping replication to select a new primary");
   await assertWording(t, out);
 });
 
@@ -378,14 +400,14 @@ Deno.test("failover status escapes terminal control characters", async (t) => {
 });
 
 Deno.test("failover status NODE shows only that node", async () => {
-  const { code, out } = await ctl(["failover", "status", "2"], NODE);
+  const { code, out } = await ctl(["failover", "status", String(UNREACHABLE.node_id)], NODE);
 
   assertEquals(code, EXIT.ok);
   assertEquals(out, `${UNREACHABLE.text}\n`);
 });
 
 Deno.test("failover status NODE shows only that node in JSON", async () => {
-  const { out } = await ctl(["failover", "status", "2", "-j"], NODE);
+  const { out } = await ctl(["failover", "status", String(UNREACHABLE.node_id), "-j"], NODE);
 
   assertEquals(JSON.parse(out).nodes, [UNREACHABLE]);
 });
@@ -394,5 +416,6 @@ Deno.test("failover status NODE fails for an unknown node", async (t) => {
   const { code, err } = await ctl(["failover", "status", "9"], NODE);
 
   assertEquals(code, EXIT.failure);
+  assertStringIncludes(err, "Node 9 is not a database node");
   await assertWording(t, err);
 });

@@ -1,5 +1,6 @@
 // The commands that list or select members, against a fake node. By default, the members replicate in a chain: from the
-// primary "b" to the standby "c", and on to "a", which is in maintenance.
+// primary "b" to the standby "c", and on to "a", which is in maintenance. `dsn` selects by role with -r, or by
+// member with -m.
 
 import { assertEquals } from "@std/assert";
 import { ctl, type CtlTestResult, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
@@ -30,12 +31,10 @@ Deno.test("replication status indents a standby below its upstream", async () =>
 });
 
 Deno.test("replication status lists standbys that replicate from each other last", async () => {
-  const cycle = [{ ...STREAMING, id: 4, name: "d", upstream_id: 5 }, {
-    ...STREAMING,
-    id: 5,
-    name: "e",
-    upstream_id: 4,
-  }];
+  const cycle = [
+    { ...STREAMING, id: 4, name: "d", upstream_id: 5 },
+    { ...STREAMING, id: 5, name: "e", upstream_id: 4 },
+  ];
 
   const { out } = await runCtl("replication status", { members: [...cycle, ...MEMBERS] });
 

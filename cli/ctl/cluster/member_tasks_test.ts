@@ -12,6 +12,7 @@ import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const TASK_NUMBER = 1;
@@ -127,6 +128,8 @@ Deno.test("reinit reports the clone's progress in steps of 10 % until the node s
   const { code, err } = await ctl(["node", "reinit", "2", "--yes"], cluster);
 
   assertEquals(code, EXIT.ok);
+  // 25 % and 26 % both round down to 20 %, which is printed once.
+  assertEquals(err.match(/cloning \d+ %|streaming/g), ["cloning 20 %", "cloning 70 %", "streaming"]);
   await assertWording(t, maskVolatile(err));
 });
 
@@ -137,6 +140,7 @@ Deno.test("restart --check only reports that a node may be restarted", async (t)
 
   assertEquals(code, EXIT.ok);
   assertEquals(seen.map(({ method }) => method), ["GET"]);
+  assertStringIncludes(out, "node 2 can be restarted");
   await assertWording(t, out);
 });
 

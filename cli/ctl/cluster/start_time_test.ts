@@ -1,3 +1,4 @@
+// `parseStartTime()` parses the value of --at. It returns a function that resolves it against the current time.
 import { assertEquals } from "@std/assert";
 import { parseStartTime } from "./start_time.ts";
 
@@ -8,32 +9,26 @@ function localTime(text: string): number {
 
 const NOW = new Date(localTime("2027-01-31T12:00"));
 
-/** Parses the value of --at, and returns the time that it stands for at `NOW`. */
-function startTimeOf(text: string): number | null | undefined {
-  const resolve = parseStartTime(text);
-  return resolve?.(NOW);
-}
-
 Deno.test('parseStartTime() sets no start time for "now"', () => {
-  assertEquals(startTimeOf("now"), null);
+  assertEquals(parseStartTime("now")?.(NOW), null);
 });
 
 Deno.test("parseStartTime() takes a time of day for its next occurrence", () => {
-  assertEquals(startTimeOf("12:01"), localTime("2027-01-31T12:01"));
-  assertEquals(startTimeOf("3:00"), localTime("2027-02-01T03:00"));
+  assertEquals(parseStartTime("12:01")?.(NOW), localTime("2027-01-31T12:01"));
+  assertEquals(parseStartTime("3:00")?.(NOW), localTime("2027-02-01T03:00"));
 });
 
 Deno.test("parseStartTime() accepts a delay", () => {
-  assertEquals(startTimeOf("+2h"), localTime("2027-01-31T14:00"));
+  assertEquals(parseStartTime("+2h")?.(NOW), localTime("2027-01-31T14:00"));
 });
 
 Deno.test("parseStartTime() takes a timestamp without a time zone for local time", () => {
-  assertEquals(startTimeOf("2027-02-01 03:00"), localTime("2027-02-01T03:00"));
+  assertEquals(parseStartTime("2027-02-01 03:00")?.(NOW), localTime("2027-02-01T03:00"));
 });
 
 Deno.test("parseStartTime() applies the time zone of a timestamp", () => {
-  assertEquals(startTimeOf("2027-02-01T03:00+01"), Date.parse("2027-02-01T02:00:00Z"));
-  assertEquals(startTimeOf("2027-02-01T03:00:30Z"), Date.parse("2027-02-01T03:00:30Z"));
+  assertEquals(parseStartTime("2027-02-01T03:00+01")?.(NOW), Date.parse("2027-02-01T02:00:00Z"));
+  assertEquals(parseStartTime("2027-02-01T03:00:30Z")?.(NOW), Date.parse("2027-02-01T03:00:30Z"));
 });
 
 Deno.test("parseStartTime() rejects an ambiguous time", () => {

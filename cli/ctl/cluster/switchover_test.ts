@@ -11,7 +11,10 @@ import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { EXIT } from "../../framework/failure.ts";
 
-/** Runs a switchover that must succeed, in a cluster where only node2 reports on warming. Returns its warnings. */
+/**
+ * Runs a switchover that must succeed, in a cluster where only node2 reports on warming, and returns its warnings.
+ * Without a `target`, any standby may be chosen.
+ */
 async function switchOver({ node2, target }: { node2: Partial<WarmingJson> | null; target?: string }): Promise<string> {
   const members = [
     { id: 1, name: "node1", warming: null },

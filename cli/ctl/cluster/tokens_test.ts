@@ -1,6 +1,6 @@
 // `ctl token` manages the tokens of the HTTP API, here against a fake node. `seen` lists the requests that it received.
 
-import { assertEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { CLUSTER_RESPONSE } from "../../../server/status/schemas.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { docBlock } from "../../../tests/kits/docs/mod.ts";
@@ -8,6 +8,7 @@ import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const DAY_MS = 86_400_000;
@@ -33,6 +34,7 @@ Deno.test("token create keeps the description on stderr, so that stdout has only
 
   assertEquals(code, EXIT.ok);
   assertEquals(out, "pgraft_abc\n");
+  assertStringIncludes(err, "Token ci has the operate permission");
   await assertWording(t, err);
 });
 
@@ -64,6 +66,8 @@ Deno.test("token list shows which tokens have expired or never will", async (t) 
   const { code, out } = await ctl(["token", "list"], node);
 
   assertEquals(code, EXIT.ok);
+  assertMatch(out, /^ci .* \(expired\)$/m);
+  assertMatch(out, /^ops .* never$/m);
   await assertWording(t, out);
 });
 
@@ -71,6 +75,7 @@ Deno.test("token revoke confirms the revocation", async (t) => {
   const { code, out } = await ctl(["token", "revoke", "ci"], NODE);
 
   assertEquals(code, EXIT.ok);
+  assertStringIncludes(out, "Token ci was revoked");
   await assertWording(t, out);
 });
 
@@ -90,6 +95,7 @@ const NODE_FOR_ROUTER = fakeRoutes({
 Deno.test("token router prints the token with the cluster's address, on stdout only", async () => {
   const { out, err } = await ctl(["token", "router", "web"], NODE_FOR_ROUTER);
 
+  // The node's "pgraft_abc" gets the prefix of a router's token.
   assertEquals(out, "pgraft_router_abc@http://10.0.0.1:8008\n");
   assertNotMatch(err, /pgraft_router_/);
 });
@@ -97,5 +103,6 @@ Deno.test("token router prints the token with the cluster's address, on stdout o
 Deno.test("token router suggests the same setup command as the guide", async () => {
   const { err } = await ctl(["token", "router", "web"], NODE_FOR_ROUTER);
 
+  // `docBlock()` returns the code block with that name.
   assertStringIncludes(err, docBlock("docs/operate/connect.md#router-init"));
 });

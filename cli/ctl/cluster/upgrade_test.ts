@@ -10,6 +10,7 @@ import { ctl, type CtlTestResult, fakeRoutes } from "../../../tests/kits/cli/ctl
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 interface Versions {
@@ -73,6 +74,7 @@ for (const [name, outdated] of Object.entries(OUTDATED)) {
     const { code, out } = await check([outdated, outdated, outdated]);
 
     assertEquals(code, EXIT.ok);
+    assertStringIncludes(out, "Start an upgrade with node 2");
     await assertWording(t, adviceIn(out));
   });
 
@@ -80,6 +82,8 @@ for (const [name, outdated] of Object.entries(OUTDATED)) {
     const { code, out } = await check([outdated, NEW, outdated], { downNode: 2 });
 
     assertEquals(code, EXIT.failure);
+    assertStringIncludes(out, "node 3 is next");
+    assertStringIncludes(out, "Do not restart a node yet: node 2 is down");
     await assertWording(t, adviceIn(out));
   });
 
@@ -87,6 +91,7 @@ for (const [name, outdated] of Object.entries(OUTDATED)) {
     const { code, out } = await check([outdated, NEW, NEW]);
 
     assertEquals(code, EXIT.ok);
+    assertStringIncludes(out, "node 1 is next");
     await assertWording(t, adviceIn(out));
   });
 }
@@ -96,12 +101,14 @@ Deno.test("upgrade --check waits for a node whose new version has not started", 
   const { code, out } = await check([NEW, NEW, NEW], { downNode: 2 });
 
   assertEquals(code, EXIT.failure);
+  assertStringIncludes(out, "Do not restart a node yet: node 2 is down");
   await assertWording(t, out);
 });
 
 Deno.test("upgrade --check counts a node with the new pgraft as upgraded, despite an older PostgreSQL", async (t) => {
   const { out } = await check([OLD, { ...NEW, postgresql: "17.9" }, OLD]);
 
+  assertStringIncludes(out, "Nodes left to upgrade: 3, 1.");
   await assertWording(t, out);
 });
 
@@ -117,7 +124,7 @@ Deno.test("upgrade --check does not offer a feature level that one node lacks", 
   assert(!out.includes("pgraft ctl upgrade level"), out);
 });
 
-/** A major upgrade that has just begun. */
+/** A major upgrade from 15 to 18 that has just begun. Its times are arbitrary. */
 const STARTED: UpgradeJson = {
   number: 1,
   stage: "preparing",
@@ -138,11 +145,6 @@ const STARTED: UpgradeJson = {
 const REHEARSED: UpgradeJson = { ...STARTED, stage: "rehearsed", notes: ["A slot will be gone"] };
 /** The new version accepts connections, and node 3 keeps the old one for a rollback. */
 const UPGRADED: UpgradeJson = { ...STARTED, stage: "open", pause_ms: 3000, rollback_node_id: 3, analyzed: true };
-const FAILED: UpgradeJson = {
-  ...STARTED,
-  stage: "failed",
-  steps: [...STARTED.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
-};
 
 interface UpgradeResult extends CtlTestResult {
   /** The paths of the requests that change the cluster, which a dry run does not. */
@@ -171,18 +173,19 @@ async function run(line: string, upgrade: UpgradeJson): Promise<UpgradeResult> {
 }
 
 const READ_ONLY_COMMANDS = [
-  { line: "upgrade --to 18 --dry-run", upgrade: REHEARSED },
-  { line: "upgrade --to 18 --dry-run --yes", upgrade: REHEARSED },
-  { line: "upgrade status", upgrade: UPGRADED },
-  { line: "upgrade rollback --dry-run", upgrade: UPGRADED },
+  { line: "upgrade --to 18 --dry-run", upgrade: REHEARSED, report: "PostgreSQL 15 will be upgraded to 18" },
+  { line: "upgrade --to 18 --dry-run --yes", upgrade: REHEARSED, report: "PostgreSQL 15 will be upgraded to 18" },
+  { line: "upgrade status", upgrade: UPGRADED, report: "The cluster runs PostgreSQL 18" },
+  { line: "upgrade rollback --dry-run", upgrade: UPGRADED, report: "WILL BE DISCARDED" },
 ];
 
-for (const { line, upgrade } of READ_ONLY_COMMANDS) {
+for (const { line, upgrade, report } of READ_ONLY_COMMANDS) {
   Deno.test(`${line} reports without changing anything`, async (t) => {
-    const { code, changes, lines } = await run(line, upgrade);
+    const { code, out, changes, lines } = await run(line, upgrade);
 
     assertEquals(code, EXIT.ok);
     assertEquals(changes, []);
+    assertStringIncludes(out, report);
     await assertWording(t, lines);
   });
 }
@@ -222,10 +225,17 @@ for (const { line, upgrade, path } of CHANGING_COMMANDS) {
 }
 
 Deno.test("upgrade --to fails with the reason if the upgrade is aborted", async (t) => {
-  const { code, changes, lines } = await run("upgrade --to 18 --yes", FAILED);
+  const failed: UpgradeJson = {
+    ...STARTED,
+    stage: "failed",
+    steps: [...STARTED.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
+  };
+
+  const { code, err, changes, lines } = await run("upgrade --to 18 --yes", failed);
 
   assertEquals(code, EXIT.failure);
   assertEquals(changes, ["/v1/upgrade"]);
+  assertStringIncludes(err, "A library is missing");
   await assertWording(t, lines);
 });
 

@@ -1,12 +1,13 @@
 // `ctl config`, against a fake node. `seen` lists the requests that it has received. The cluster's configuration has
 // numbered versions. Its `parameters` are PostgreSQL's, and `cluster` holds pgraft's own settings.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import type { RecordedRequest } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const CONFIG = {
@@ -22,6 +23,7 @@ const CONFIG = {
     { id: 3, version: 2, pending_restart: [], error: "It does not start" },
   ],
 };
+/** The changes that `NODE` reports for a write, whatever it was sent. Null means that a parameter is not set. */
 const CHANGES = [
   { name: "jit", from: null, to: "off" },
   { name: "port", from: "1", to: null },
@@ -30,13 +32,6 @@ const CHANGES = [
 
 const NODE = fakeRoutes({
   "GET /v1/config": CONFIG,
-  "GET /v1/config?version=2": {
-    ...CONFIG,
-    parameters: { work_mem: "4MB" },
-    // Version 2 has no cluster settings recorded.
-    cluster: {},
-  },
-  "GET /v1/config/history": { versions: [{ ...CONFIG, changes: CHANGES }] },
   "POST /v1/config": { ...CONFIG, version: 4, changes: CHANGES },
   "POST /v1/config/rollback": { ...CONFIG, version: 4, changes: [] },
 });
@@ -51,6 +46,9 @@ Deno.test("config show prints the settings with the nodes that have not applied 
   const { code, out } = await ctl(["config", "show"], NODE);
 
   assertEquals(code, EXIT.ok);
+  assertStringIncludes(out, "work_mem = 64MB");
+  assertStringIncludes(out, "node 2 requires a restart to apply: max_connections");
+  assertStringIncludes(out, "node 3 is still on configuration version 2");
   await assertWording(t, out);
 });
 
@@ -70,6 +68,7 @@ Deno.test("config get fails for a parameter that is not set", async (t) => {
   const { code, err } = await ctl(["config", "get", "fsync"], NODE);
 
   assertEquals(code, EXIT.failure);
+  assertStringIncludes(err, '"fsync" is not set');
   await assertWording(t, err);
 });
 
@@ -92,6 +91,7 @@ Deno.test("config set prints the changes that the node reports", async (t) => {
 
   assertEquals(code, EXIT.ok);
   assertEquals(err, "");
+  assertStringIncludes(out, "+ jit = off\n- port = 1\n~ work_mem = 64MB (was 4MB)");
   await assertWording(t, out);
 });
 
@@ -103,6 +103,8 @@ Deno.test("config set says what keeps a change from taking effect everywhere", a
 
   const { out } = await ctl(["config", "set", "max_connections=200"], node);
 
+  assertStringIncludes(out, "n3 will apply the change later. It is down");
+  assertStringIncludes(out, "A restart is required for max_connections");
   await assertWording(t, out);
 });
 
@@ -120,6 +122,7 @@ Deno.test("config set --dry-run says what would need a restart", async (t) => {
 
   const { out } = await ctl(["config", "set", "jit=off", "--dry-run"], node);
 
+  assertStringIncludes(out, "port takes effect after a restart");
   await assertWording(t, out);
 });
 
@@ -138,14 +141,28 @@ Deno.test("config set rejects a name without a value", async () => {
 });
 
 Deno.test("config diff compares a version with the applied settings", async (t) => {
-  const { out } = await ctl(["config", "diff", "2"], NODE);
+  const node = fakeRoutes({
+    "GET /v1/config?version=2": { ...CONFIG, parameters: { work_mem: "4MB" }, cluster: {} },
+    "GET /v1/config": {
+      ...CONFIG,
+      parameters: { jit: "off", work_mem: "64MB" },
+      cluster: { synchronous_mode: "strict" },
+    },
+  });
 
+  const { out } = await ctl(["config", "diff", "2"], node);
+
+  assertStringIncludes(out, "+ jit = off\n+ synchronous_mode = strict\n~ work_mem = 64MB (was 4MB)");
   await assertWording(t, out);
 });
 
 Deno.test("config history shows what each version changed", async (t) => {
-  const { out } = await ctl(["config", "history"], NODE);
+  const node = fakeRoutes({ "GET /v1/config/history": { versions: [{ ...CONFIG, version: 3, changes: CHANGES }] } });
 
+  const { out } = await ctl(["config", "history"], node);
+
+  assertStringIncludes(out, "Version 3");
+  assertStringIncludes(out, "  + jit = off\n  - port = 1\n  ~ work_mem = 64MB (was 4MB)");
   await assertWording(t, out);
 });
 
@@ -156,8 +173,14 @@ Deno.test("config rollback sends the version to return to", async () => {
 });
 
 Deno.test("config rollback says when nothing differs", async (t) => {
-  const { out } = await ctl(["config", "rollback", "2", "--expect", "3"], NODE);
+  const node = fakeRoutes({
+    "GET /v1/config": CONFIG,
+    "POST /v1/config/rollback": { ...CONFIG, version: 4, changes: [] },
+  });
 
+  const { out } = await ctl(["config", "rollback", "2", "--expect", "3"], node);
+
+  assertStringIncludes(out, "No changes to apply");
   await assertWording(t, out);
 });
 

@@ -1,14 +1,16 @@
 // The commands that control failover, against a fake node. `seen` lists the requests that it has received. As in
 // Patroni, a node's tags say which roles it may take.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
+/** The tags that the node reports for node 3, whatever it was sent. */
 const TAGS = {
   nofailover: true,
   nosync: false,
@@ -29,36 +31,58 @@ const NODE = fakeRoutes({
 });
 
 const COMMANDS = [
-  { name: "failover pause pauses automatic failover", line: "failover pause", route: "POST /v1/pause", body: {} },
-  { name: "failover resume ends the pause", line: "failover resume", route: "POST /v1/resume", body: {} },
+  {
+    name: "failover pause pauses automatic failover",
+    line: "failover pause",
+    route: "POST /v1/pause",
+    body: {},
+    output: "Paused automatic failover",
+  },
+  {
+    name: "failover resume ends the pause",
+    line: "failover resume",
+    route: "POST /v1/resume",
+    body: {},
+    output: "Resumed automatic failover",
+  },
   {
     name: "replication mode sets the synchronous mode",
     line: "replication mode strict",
     route: "PUT /v1/synchronous-mode",
     body: { mode: "strict", author: "" },
+    output: "Set synchronous_mode to strict",
   },
   {
     name: "replication mode without an argument reads the mode",
     line: "replication mode",
     route: "GET /v1/explain",
     body: null,
+    output: "quorum",
   },
   {
     name: "node tags sends each value with its tag's type",
     line: "node tags 3 nofailover=true nosync=no failover_priority=0",
     route: "PUT /v1/nodes/3/tags",
     body: { nofailover: true, nosync: false, failover_priority: 0 },
+    output: "node 3: nofailover=true nosync=false",
   },
   {
     name: "node tags takes a tag without a value for true",
     line: "node tags 3 nofailover",
     route: "PUT /v1/nodes/3/tags",
     body: { nofailover: true },
+    output: "node 3: nofailover=true nosync=false",
   },
-  { name: "node tags without a tag reads the tags", line: "node tags 3", route: "GET /v1/cluster", body: null },
+  {
+    name: "node tags without a tag reads the tags",
+    line: "node tags 3",
+    route: "GET /v1/cluster",
+    body: null,
+    output: "node 3: nofailover=true nosync=false",
+  },
 ];
 
-for (const { name, line, route, body } of COMMANDS) {
+for (const { name, line, route, body, output } of COMMANDS) {
   Deno.test(name, async (t) => {
     const { code, out, err, seen: [request] } = await ctl(line.split(" "), NODE);
 
@@ -66,6 +90,7 @@ for (const { name, line, route, body } of COMMANDS) {
     assertEquals(request?.body, body);
     assertEquals(code, EXIT.ok);
     assertEquals(err, "");
+    assertStringIncludes(out, output);
     await assertWording(t, out);
   });
 }
@@ -91,6 +116,7 @@ for (const { name, line } of USAGE_ERRORS) {
 Deno.test("replication mode off warns of the consequences", async (t) => {
   const { err } = await ctl(["replication", "mode", "off"], NODE);
 
+  assertStringIncludes(err, "there is no automatic failover from a lost host");
   await assertWording(t, err);
 });
 
@@ -110,6 +136,8 @@ Deno.test("node tags fails with a hint for a node without PostgreSQL", async (t)
   const { code, err } = await ctl(["node", "tags", "4"], NODE);
 
   assertEquals(code, EXIT.failure);
+  assertStringIncludes(err, "Node 4 is not a database node");
+  assertStringIncludes(err, "Run pgraft ctl status");
   await assertWording(t, err);
 });
 

@@ -7,7 +7,10 @@ import { alternateFailureDomains, formatConnection, formatPgBouncerConfig } from
 import { docBlock } from "../../../tests/kits/docs/mod.ts";
 
 const FAILOVER_TIMEOUT_MS = 10_000;
-/** The options with which libpq outlasts a failover of `FAILOVER_TIMEOUT_MS`. */
+/**
+ * The options with which libpq outlasts a failover of `FAILOVER_TIMEOUT_MS` by a second: one idle second, and then ten
+ * probes, one per second. The 5 s for connecting to each host are fixed.
+ */
 const LIBPQ_TIMEOUTS =
   "connect_timeout=5 keepalives_idle=1 keepalives_interval=1 keepalives_count=10 tcp_user_timeout=11000";
 
@@ -58,24 +61,27 @@ Deno.test("formatConnection() omits the environment variables that have no value
     "PGHOST=b",
     "PGPORT=2",
     "PGCONNECT_TIMEOUT=5",
-    "PGKEEP_ALIVE=1",
+    "PGKEEP_ALIVE=1", // The idle second before the probes, for the npm package `postgres`.
   ]);
 });
 
-function libpqStringFor({ failoverTimeoutMs }: { failoverTimeoutMs: number }): string {
-  return formatConnection("libpq", { ...MINIMAL, failoverTimeoutMs });
-}
-
 Deno.test("formatConnection() sets TCP timeouts that outlast a failover by one second", () => {
-  assertStringIncludes(libpqStringFor({ failoverTimeoutMs: 30_000 }), "keepalives_count=30 tcp_user_timeout=31000");
+  const dsn = formatConnection("libpq", { ...MINIMAL, failoverTimeoutMs: 30_000 });
+
+  assertStringIncludes(dsn, "keepalives_count=30 tcp_user_timeout=31000");
 });
 
 Deno.test("formatConnection() allows at least three keepalive probes", () => {
-  assertStringIncludes(libpqStringFor({ failoverTimeoutMs: 1000 }), "keepalives_count=3 tcp_user_timeout=4000");
+  // One idle second and three probes take 4000 ms.
+  const dsn = formatConnection("libpq", { ...MINIMAL, failoverTimeoutMs: 1000 });
+
+  assertStringIncludes(dsn, "keepalives_count=3 tcp_user_timeout=4000");
 });
 
 Deno.test("formatConnection() stays within the 127 keepalive probes that Linux allows", () => {
-  assertStringIncludes(libpqStringFor({ failoverTimeoutMs: 600_000 }), "keepalives_count=127 tcp_user_timeout=601000");
+  const dsn = formatConnection("libpq", { ...MINIMAL, failoverTimeoutMs: 600_000 });
+
+  assertStringIncludes(dsn, "keepalives_count=127 tcp_user_timeout=601000");
 });
 
 Deno.test("the guides' multi-host connection strings have the options that dsn prints", () => {
@@ -105,6 +111,7 @@ Deno.test("alternateFailureDomains() alternates between the zones within each si
   const defaultSite = [{ zone: "a" }, { zone: "a" }, { zone: "b" }];
   const west = [{ site: "west", zone: "a" }, { site: "west", zone: "a" }, { site: "west", zone: "b" }];
 
+  // The default site alone gives 1, 3, 2, and west gives 4, 6, 5.
   assertEquals(hostOrder(...defaultSite, ...west), [1, 4, 3, 6, 2, 5]);
 });
 

@@ -8,6 +8,7 @@ import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const NOBODY_UID = 65_534;
@@ -37,6 +38,7 @@ Deno.test("sql functions install creates the extension in the given database", a
 
   assertEquals(request?.body, { database: "app" });
   assertEquals(code, EXIT.ok);
+  assertStringIncludes(out, "was created in the database app");
   await assertWording(t, out);
 });
 

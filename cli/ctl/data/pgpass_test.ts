@@ -1,31 +1,41 @@
 import { assertEquals } from "@std/assert";
 import { findInPgpass } from "./pgpass.ts";
 
-/** Returns the password for the user "app" and the database "shop" at HOST:5432, from a .pgpass with these lines. */
-function passwordIn(lines: string[], { host = "db" } = {}): string {
-  return findInPgpass(lines.join("\n"), [host, "5432", "shop", "app"]);
-}
+/** Host, port, database and user. A line of .pgpass has these four fields, and then the password. */
+const CONNECTION = ["db", "5432", "shop", "app"] as const;
 
 Deno.test("findInPgpass() uses the first line that matches", () => {
-  assertEquals(passwordIn(["db:5433:*:app:other-port", "db:*:*:app:first", "*:*:*:app:second"]), "first");
+  const pgpass = ["db:5433:*:app:other-port", "db:*:*:app:first", "*:*:*:app:second"].join("\n");
+
+  assertEquals(findInPgpass(pgpass, CONNECTION), "first");
 });
 
 Deno.test("findInPgpass() takes * for any value", () => {
-  assertEquals(passwordIn(["other:*:*:app:other-host", "*:*:*:*:anything"]), "anything");
+  const pgpass = ["other:*:*:app:other-host", "*:*:*:*:anything"].join("\n");
+
+  assertEquals(findInPgpass(pgpass, CONNECTION), "anything");
 });
 
 Deno.test("findInPgpass() skips a comment", () => {
-  assertEquals(passwordIn(["#db:*:*:app:old", "db:*:*:app:new"]), "new");
+  const pgpass = ["#db:*:*:app:old", "db:*:*:app:new"].join("\n");
+
+  assertEquals(findInPgpass(pgpass, CONNECTION), "new");
 });
 
 Deno.test("findInPgpass() unescapes the colons of an IPv6 address", () => {
-  assertEquals(passwordIn([String.raw`\:\:1:*:*:*:secret`], { host: "::1" }), "secret");
+  const pgpass = String.raw`\:\:1:*:*:*:secret`;
+
+  assertEquals(findInPgpass(pgpass, ["::1", "5432", "shop", "app"]), "secret");
 });
 
 Deno.test("findInPgpass() unescapes colons and backslashes in the password", () => {
-  assertEquals(passwordIn([String.raw`db:*:*:app:a\:b\\`]), "a:b\\");
+  const pgpass = String.raw`db:*:*:app:a\:b\\`;
+
+  assertEquals(findInPgpass(pgpass, CONNECTION), "a:b\\");
 });
 
 Deno.test("findInPgpass() returns an empty password if no line matches", () => {
-  assertEquals(passwordIn(["db:*:*:ann:other-user", "*:*:*:ann:other-user"]), "");
+  const pgpass = ["db:*:*:ann:other-user", "*:*:*:ann:other-user"].join("\n");
+
+  assertEquals(findInPgpass(pgpass, CONNECTION), "");
 });

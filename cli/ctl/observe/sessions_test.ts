@@ -1,10 +1,11 @@
 // `ctl database session list` shows the PostgreSQL sessions of all nodes, here against a fake node.
 
-import { assert, assertEquals, assertNotMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { ctl, type CtlTestResult, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const SESSION = { node: "node1", user: "app", state_ms: 1500, statement: "select\n  1" };
@@ -32,6 +33,12 @@ Deno.test("session list shows the activity of each session that is not idle", as
 
   assertEquals(code, EXIT.ok);
   assertEquals(err, "");
+  assertMatch(out, / 11 .* idle, blocking /);
+  assertMatch(out, / 12 .* wait 11 /);
+  assertMatch(out, / 13 .* wait standbys /);
+  assertMatch(out, / 14 .* running /);
+  assertMatch(out, / 15 .* idle in tx /);
+  assertNotMatch(out, / 16 /);
   await assertWording(t, out);
 });
 
@@ -75,5 +82,7 @@ Deno.test("session list fails with what is missing if a node did not respond", a
   });
 
   assertEquals(code, EXIT.failure);
+  assertStringIncludes(err, "3 more sessions are not listed");
+  assertStringIncludes(err, "node2 does not answer");
   await assertWording(t, err);
 });

@@ -10,6 +10,7 @@ import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const ESC = "\x1b";
@@ -37,6 +38,7 @@ const LEADER = {
   raft: "leader",
   last_contact_ms: 0,
 };
+/** A witness votes in Raft, but runs no PostgreSQL. A stopped one is shown as unreachable. */
 const DOWN_WITNESS = {
   id: 2,
   name: "node2",
@@ -107,11 +109,19 @@ function interruptAfterLines(count: number): FakeIoOptions {
 }
 
 Deno.test("status reports a healthy cluster", async (t) => {
-  await assertWording(t, await statusOf(HEALTHY_CLUSTER));
+  const out = await statusOf(HEALTHY_CLUSTER);
+
+  assertStringIncludes(out, "Healthy. Writable on node1");
+  assertStringIncludes(out, "commits wait for node2 or node3");
+  await assertWording(t, out);
 });
 
 Deno.test("status --wide adds the details of PostgreSQL and Raft", async (t) => {
-  await assertWording(t, await statusOf(HEALTHY_CLUSTER, "--wide"));
+  const out = await statusOf(HEALTHY_CLUSTER, "--wide");
+
+  assertStringIncludes(out, "PostgreSQL: epoch 3, timeline 2, mode quorum");
+  assertStringIncludes(out, "Raft: leader node1, term 3");
+  await assertWording(t, out);
 });
 
 const DOWN_NODE3 = {
@@ -163,10 +173,13 @@ Deno.test("status notes each node's tags, maintenance and configuration problems
 
   const out = await statusOf({ ...RAFT_CLUSTER, service: COMMITS_BLOCKED, members });
 
+  assertStringIncludes(out, "node1: restart pending, configuration rejected, nofailover");
+  assertStringIncludes(out, "node2: maintenance");
   await assertWording(t, out);
 });
 
 Deno.test("status names a synchronous standby that was just removed", async () => {
+  // Node 3 is no longer a member, but still one of the standbys in `sync`.
   const out = await statusOf({ ...HEALTHY_CLUSTER, members: [PRIMARY, standby(2)] });
 
   assertStringIncludes(out, "node2 or removed node 3");
@@ -176,6 +189,8 @@ Deno.test("status fails without a leader, but still lists the nodes", async (t) 
   const { code, out } = await ctl(["status"], nodeIn({ ...RAFT_CLUSTER, leader_id: 0, has_quorum: false }));
 
   assertEquals(code, EXIT.noLeader);
+  assertStringIncludes(out, "there is no Raft leader");
+  assertEquals(out.match(/node\d/g), ["node1", "node2"]);
   await assertWording(t, out);
 });
 
@@ -273,10 +288,12 @@ Deno.test("a malformed response to a read is reported by its field, without the 
   assertEquals(code, EXIT.failure);
   assertEquals(out, "");
   assert(!err.includes("secret"));
+  assertStringIncludes(err, "revision is not of type number");
   await assertWording(t, maskVolatile(err));
 });
 
 Deno.test("a malformed response to a write leaves its outcome unknown", async (t) => {
+  // The response lacks the revision.
   const { code, err } = await ctl(["kv", "put", "k", "v"], () => new Response("{}"));
 
   assertEquals(code, EXIT.unknown);
