@@ -1,14 +1,16 @@
 // `pgraft demo --check` kills the primary of a temporary cluster while a client writes rows, and reports the result.
 
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { EXIT } from "../framework/failure.ts";
 import { systemIo } from "../framework/io.ts";
 import { createPaint } from "../framework/text.ts";
 import { type DemoCheckReport, printReport, reportLines } from "./check_report.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
+/** Node 3 was killed, and node 1 took over. The figures are arbitrary. */
 const PASSED: DemoCheckReport = {
   ok: true,
   problems: [],
@@ -44,7 +46,12 @@ async function print(report: DemoCheckReport, options: { json: boolean }): Promi
 Deno.test("reportLines() shows every figure and the verdict", async (t) => {
   const noColors = createPaint(false);
 
-  await assertWording(t, reportLines(PASSED, noColors).join("\n"));
+  const text = reportLines(PASSED, noColors).join("\n");
+
+  assertMatch(text, /write downtime after killing node3 +0\.27 s/);
+  assertMatch(text, /rows acknowledged +250/);
+  assertStringIncludes(text, "Check passed: node1 is the primary");
+  await assertWording(t, text);
 });
 
 Deno.test("printReport() succeeds for a passed check, in either format", async () => {

@@ -45,5 +45,6 @@ Deno.test("printProgress() prints each node's state once the nodes respond", asy
 Deno.test("printProgress() prints no more once it is disposed of", async () => {
   const lines = await linesFor(NO_RESPONSE, HALF_STARTED);
 
+  // `linesFor()` disposes of it after the second line, although the next interval is due at once.
   assertEquals(lines.length, 2);
 });

@@ -1,6 +1,6 @@
 // The terminal screen of `pgraft demo`, in which the user kills and freezes nodes while a test client writes rows.
 
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import * as v from "valibot";
 import { CLUSTER_RESPONSE } from "../../server/status/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
@@ -8,6 +8,7 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { createPaint } from "../framework/text.ts";
 import { type DemoScreen, fitToTerminal, renderDemoScreen } from "./screen.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const CLUSTER = {
@@ -52,7 +53,13 @@ function render(changes: Partial<DemoScreen>): Record<"node2" | "testClient" | "
 }
 
 Deno.test("renderDemoScreen() shows the nodes, each event with its downtime, and the available keys", async (t) => {
-  await assertWording(t, renderDemoScreen(SCREEN, NO_COLORS).join("\n"));
+  const text = renderDemoScreen(SCREEN, NO_COLORS).join("\n");
+
+  assertMatch(text, /^1 +killed /m);
+  assertMatch(text, /^2 +running +primary /m);
+  assertStringIncludes(text, "node1 was killed: 0.23 s without writes");
+  assertStringIncludes(text, "Keys: k kill primary");
+  await assertWording(t, text);
 });
 
 Deno.test("renderDemoScreen() shows the current note", () => {
@@ -71,20 +78,24 @@ Deno.test("renderDemoScreen() shows dashes for a node's cluster state when no no
 Deno.test("renderDemoScreen() reports an outage that has lost rows", async (t) => {
   const { testClient } = render({ view: null, sinceLastRowMs: 1500, lost: 2 });
 
+  assertStringIncludes(testClient ?? "", "2 LOST, no response for 1.50 s");
   await assertWording(t, testClient);
 });
 
 Deno.test("renderDemoScreen() says when the rows have not been checked yet", async (t) => {
   const { testClient } = render({ lost: null });
 
+  assertStringIncludes(testClient ?? "", "not checked yet");
   await assertWording(t, testClient);
 });
 
 Deno.test("renderDemoScreen() explains that writes are blocked when a second node is down", async (t) => {
+  // Node 1 is killed already.
   const nodes = SCREEN.nodes.map((node) => node.id === 2 ? { ...node, condition: "frozen" as const } : node);
 
   const { note } = render({ nodes });
 
+  assertStringIncludes(note ?? "", "Only 1 of 3 nodes are running, so writes are blocked");
   await assertWording(t, note);
 });
 
@@ -98,6 +109,7 @@ Deno.test("fitToTerminal() leaves the last row to the cursor", () => {
 });
 
 Deno.test("fitToTerminal() counts each row of a line that wraps", () => {
+  // At 8 columns, these take 1, 2 and 1 rows. The cursor takes one more.
   const lines = ["a", "1234567890", "b"];
 
   assertEquals(fitToTerminal(lines, { columns: 8, rows: 24 }), lines);
