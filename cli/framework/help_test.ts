@@ -14,6 +14,7 @@ import { buildCommandTree } from "../commands.ts";
 import { EXIT } from "./failure.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const ROOT = buildCommandTree();
@@ -100,6 +101,7 @@ Deno.test("help suggests the nearest command for an unknown one", async (t) => {
 
   assertEquals(code, EXIT.usage);
   assertEquals(out, "");
+  assertStringIncludes(err, 'Unknown command "putt"; did you mean put');
   await assertWording(t, err);
 });
 
@@ -148,6 +150,7 @@ Deno.test("the overview of ctl lists status first among the everyday commands", 
   const statusAt = lines.findIndex((line) => line.startsWith("  status "));
   assert(statusAt > 0, lines.join("\n"));
   const heading = lines[statusAt - 1];
+  assertEquals(heading, "Everyday commands:");
   await assertWording(t, heading);
 });
 

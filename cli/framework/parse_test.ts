@@ -6,6 +6,7 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { buildCommandTree } from "../commands.ts";
 import { parseCommandLine, type ParsedCommandLine } from "./parse.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const ROOT = buildCommandTree();
@@ -112,37 +113,123 @@ Deno.test("parseCommandLine() accepts every help example that has no shell synta
 // Usage errors. `command` is the one that was reached, whose help the error points to.
 
 const USAGE_ERRORS = [
-  { name: "suggests a similar command", line: "clt", command: PROGRAM },
-  { name: "suggests nothing if no command is similar", line: "zzzzzzzz", command: PROGRAM },
-  { name: "suggests a similar subcommand", line: "ctl node lits", command: "ctl node" },
-  { name: "suggests a subcommand of a runnable command", line: "ctl health docter", command: "ctl health" },
-  { name: "does not mistake a property of Object.prototype for a command", line: "constructor", command: PROGRAM },
-  { name: "rejects a subcommand after an argument", line: "ctl failover 2 status", command: "ctl failover" },
-  { name: "rejects a subcommand after a named argument", line: "ctl restart --node 2 cancel", command: "ctl restart" },
+  { name: "suggests a similar command", line: "clt", command: PROGRAM, message: "did you mean ctl" },
+  {
+    name: "suggests nothing if no command is similar",
+    line: "zzzzzzzz",
+    command: PROGRAM,
+    message: 'Unknown command "zzzzzzzz"',
+  },
+  { name: "suggests a similar subcommand", line: "ctl node lits", command: "ctl node", message: "did you mean list" },
+  {
+    name: "suggests a subcommand of a runnable command",
+    line: "ctl health docter",
+    command: "ctl health",
+    message: "did you mean doctor",
+  },
+  {
+    name: "does not mistake a property of Object.prototype for a command",
+    line: "constructor",
+    command: PROGRAM,
+    message: 'Unknown command "constructor"',
+  },
+  {
+    name: "rejects a subcommand after an argument",
+    line: "ctl failover 2 status",
+    command: "ctl failover",
+    message: 'Unexpected argument "status"',
+  },
+  {
+    name: "rejects a subcommand after a named argument",
+    line: "ctl restart --node 2 cancel",
+    command: "ctl restart",
+    message: 'Unexpected argument "cancel"',
+  },
 
-  { name: "asks for a missing argument", line: "ctl kv get", command: "ctl kv get" },
-  { name: "rejects one argument too many", line: "ctl kv get a b", command: "ctl kv get" },
-  { name: "rejects an invalid argument", line: "ctl node remove 0", command: "ctl node remove" },
+  { name: "asks for a missing argument", line: "ctl kv get", command: "ctl kv get", message: "KEY is missing" },
+  {
+    name: "rejects one argument too many",
+    line: "ctl kv get a b",
+    command: "ctl kv get",
+    message: 'Unexpected argument "b"',
+  },
+  {
+    name: "rejects an invalid argument",
+    line: "ctl node remove 0",
+    command: "ctl node remove",
+    message: 'Invalid value "0" for NODE',
+  },
 
-  { name: "suggests a similar option", line: "ctl status --jsn", command: "ctl status" },
-  { name: "rejects an unknown letter among combined short options", line: "ctl status -jZ", command: "ctl status" },
-  { name: "asks for a required option", line: "ctl token create a", command: "ctl token create" },
-  { name: "rejects an option before its command", line: "--json ctl", command: PROGRAM },
-  { name: "rejects an option of the parent", line: "ctl restart --all cancel", command: "ctl restart cancel" },
-  { name: "rejects an option that is given twice", line: "ctl status -t1 -t2", command: "ctl status" },
+  {
+    name: "suggests a similar option",
+    line: "ctl status --jsn",
+    command: "ctl status",
+    message: "did you mean --json",
+  },
+  {
+    name: "rejects an unknown letter among combined short options",
+    line: "ctl status -jZ",
+    command: "ctl status",
+    message: "Unknown option -Z",
+  },
+  {
+    name: "asks for a required option",
+    line: "ctl token create a",
+    command: "ctl token create",
+    message: "--permission is missing",
+  },
+  {
+    name: "rejects an option before its command",
+    line: "--json ctl",
+    command: PROGRAM,
+    message: "Unknown option --json",
+  },
+  {
+    name: "rejects an option of the parent",
+    line: "ctl restart --all cancel",
+    command: "ctl restart cancel",
+    message: "Unknown option --all",
+  },
+  {
+    name: "rejects an option that is given twice",
+    line: "ctl status -t1 -t2",
+    command: "ctl status",
+    message: "more than once",
+  },
 
-  { name: "rejects a value for a flag", line: "ctl status --json=no", command: "ctl status" },
-  { name: "asks for a missing value", line: "ctl status --timeout", command: "ctl status" },
-  { name: "does not take an option for a value", line: "ctl status --timeout --json", command: "ctl status" },
-  { name: "takes only a number for the optional value of -w", line: "ctl status -w x", command: "ctl status" },
+  {
+    name: "rejects a value for a flag",
+    line: "ctl status --json=no",
+    command: "ctl status",
+    message: "--json does not accept a value",
+  },
+  {
+    name: "asks for a missing value",
+    line: "ctl status --timeout",
+    command: "ctl status",
+    message: "--timeout requires a value",
+  },
+  {
+    name: "does not take an option for a value",
+    line: "ctl status --timeout --json",
+    command: "ctl status",
+    message: "--timeout requires a value",
+  },
+  {
+    name: "takes only a number for the optional value of -w",
+    line: "ctl status -w x",
+    command: "ctl status",
+    message: 'Unexpected argument "x"',
+  },
 ];
 
-for (const { name, line, command } of USAGE_ERRORS) {
+for (const { name, line, command, message } of USAGE_ERRORS) {
   Deno.test(`parseCommandLine() ${name}`, async (t) => {
     const result = parse(line);
 
     assert(result.kind === "usage_error", result.kind);
     assertEquals(result.node.definition.path, command);
+    assertStringIncludes(result.message, message);
     await assertWording(t, result.message);
   });
 }
