@@ -5,7 +5,7 @@ import { assertEquals } from "@std/assert";
 import { LedgerWriter, verifyRows, type WriterRecord } from "./ledger.ts";
 import type { LabSession } from "./session.ts";
 
-/** The writer has tried rows 1 to 9. */
+/** The writer has tried rows 1 to 9. All but rows 4 and 8 were acknowledged, which makes 7. */
 const RECORD: WriterRecord = { last: 9, acknowledged: 7, indeterminate: [4, 8] };
 const TABLE = "rows";
 
@@ -22,25 +22,25 @@ class FakeSession implements Pick<LabSession, "run"> {
 }
 
 Deno.test("verifyRows() finds no fault if each acknowledged row exists once", async () => {
-  const session = new FakeSession({ held: 7, twice: 0 });
+  const session = new FakeSession({ held: RECORD.acknowledged, twice: 0 });
 
   assertEquals(await verifyRows(session, RECORD, TABLE), { lost: 0, twice: 0 });
 });
 
 Deno.test("verifyRows() counts the acknowledged rows that are missing as lost", async () => {
-  const session = new FakeSession({ held: 5, twice: 0 });
+  const session = new FakeSession({ held: RECORD.acknowledged - 2, twice: 0 });
 
   assertEquals(await verifyRows(session, RECORD, TABLE), { lost: 2, twice: 0 });
 });
 
 Deno.test("verifyRows() reports duplicate rows", async () => {
-  const session = new FakeSession({ held: 7, twice: 1 });
+  const session = new FakeSession({ held: RECORD.acknowledged, twice: 1 });
 
   assertEquals(await verifyRows(session, RECORD, TABLE), { lost: 0, twice: 1 });
 });
 
 Deno.test("verifyRows() gives its query the last row and the indeterminate ones", async () => {
-  const session = new FakeSession({ held: 7, twice: 0 });
+  const session = new FakeSession({ held: RECORD.acknowledged, twice: 0 });
 
   await verifyRows(session, RECORD, TABLE);
 
@@ -80,6 +80,6 @@ Deno.test("LedgerWriter records a failed row as indeterminate", async () => {
   const { writer } = await runWriter({ lastRow: 3, failingRow: 2 });
 
   assertEquals(writer.indeterminate, [2]);
-  assertEquals(writer.acknowledged, 2);
+  assertEquals(writer.acknowledged, 2); // Rows 1 and 3.
   assertEquals(writer.last, 3);
 });

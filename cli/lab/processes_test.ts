@@ -21,6 +21,7 @@ interface FakeProcess extends AsyncDisposable {
   terminate(): Promise<Deno.Signal | null>;
 }
 
+/** Starts a process that has this name, these arguments and this working directory. */
 async function startAs(
   program: string,
   { args = [], cwd = "/" }: { args?: string[]; cwd?: string },
@@ -59,6 +60,7 @@ Deno.test("removeLabDirectory() kills the lab's processes", async () => {
 
   await removeLabDirectory(root);
 
+  // A process that is still alive would end with the SIGTERM of `terminate()`.
   assertEquals(await node.terminate(), "SIGKILL");
   assertEquals(await guard.terminate(), "SIGKILL");
   assertEquals(await postmaster.terminate(), "SIGKILL");
