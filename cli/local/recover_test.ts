@@ -8,6 +8,7 @@ import { type CliResult, runMain } from "../../tests/kits/cli/cli_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { EXIT } from "../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 function recover(directory: string, ...options: string[]): Promise<CliResult> {
@@ -29,6 +30,7 @@ for (const options of ["--lost 2,3", "--lost=node2,node3", "--dry-run"]) {
 
       assertEquals(code, EXIT.failure);
       assertEquals(await listNames(directory), []);
+      assertStringIncludes(err, `No node was found in ${directory}`);
       await assertWording(t, err.replaceAll(directory, "DIRECTORY"));
     }));
 }

@@ -5,9 +5,9 @@
 //     timeline 2   ===========+==|                        abandoned 80 bytes after FORK_LSN
 //     timeline 4              +=====================|     up to END_LSN
 //
-// Timeline 3 was begun, but never written to.
+// Timeline 3 was begun, but never written to. `createSample()`, below the tests, writes all this.
 
-import { assert, assertEquals, assertMatch, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes, assertThrows } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { formatLsn, listNames, pathExists, present } from "../../../base/mod.ts";
@@ -36,10 +36,12 @@ import { FormatReader } from "../../../tests/kits/pg/archive/format_reader.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { EXIT } from "../../framework/failure.ts";
 
+/** Compares a text with the snapshot of its exact wording, in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const ARCHIVE_ID = "20270103-020000-0a1b2c3d";
 const SEGMENT_BYTES = 1024 * 1024;
+// The offsets within the segments are arbitrary.
 const FORK_LSN = 2 * SEGMENT_BYTES + 800;
 const ABANDONED_END_LSN = FORK_LSN + 80;
 const END_LSN = 4 * SEGMENT_BYTES + 160;
@@ -61,36 +63,9 @@ function assertSegment(actual: Uint8Array, wanted: { timeline: number; segment: 
   assert(expected.equals(actual), `Segment ${segment} of timeline ${timeline} differs`);
 }
 
-/** Archives the WAL from `fromLsn` on, with an upload that ends at each of `toLsns`. */
-async function storeWal(
-  store: ObjectStore,
-  { history, fromLsn, toLsns }: { history: WalHistory; fromLsn: number; toLsns: number[] },
-): Promise<void> {
-  const archive = { ...ARCHIVE, history, position: { timeline: 0, folder: "", lsn: fromLsn, atMs: 0 } };
-  const writer = new WalWriter(archive);
-  for (const lsn of toLsns) {
-    while (writer.positionIn(archive).lsn < lsn) {
-      await writer.upload(
-        store,
-        archive,
-        { lsn, atMs: backupDay(2) + lsn },
-        ({ timeline, startLsn, endLsn }) => Promise.resolve(walBytes(timeline, startLsn, endLsn)),
-      );
-    }
-  }
-}
+// The format. `FormatReader` shares no code with pgraft, and follows only docs/internals/backup-format.md.
 
-interface BackupContent {
-  /** The day on which it was taken, which is also its ID. */
-  readonly day: number;
-  /** The backup that an incremental one builds on. */
-  readonly parent: string | null;
-  /** The size of each file in the data directory. */
-  readonly sizes: Record<string, number>;
-  /** The pieces of those files that this backup stores. */
-  readonly pieces: readonly { path: string; offset: number; text: string }[];
-}
-
+/** Each file is named after what happens to it before the incremental backup. */
 const FULL_BACKUP: BackupContent = {
   day: 0,
   parent: null,
@@ -108,125 +83,6 @@ const INCREMENTAL_BACKUP: BackupContent = {
   pieces: [{ path: "changed", offset: 2, text: "bb" }],
 };
 
-/** Stores a base backup, with all of its data in one object. */
-async function storeBackup(store: ObjectStore, { day, parent, sizes, pieces }: BackupContent): Promise<void> {
-  const id = String(day);
-  const buffer = Buffer.alloc(2 * SEGMENT_BYTES);
-  const dataBytes = buffer.write(pieces.map(({ text }) => text).join(""));
-  const index = pieces.map(({ path, offset, text }) => [path, offset, text.length] as const);
-  await store.create(backupKeys(id).part(0), encodePart(buffer, dataBytes, index));
-  const manifestDigest = await createManifest(store, id, {
-    files: Object.entries(sizes).map(([path, bytes]) => ({ path, bytes })),
-    directories: [],
-    tablespaces: [],
-    major: 15,
-    superuser: "postgres",
-    hasChecksums: true,
-    databases: {},
-    databaseNames: {},
-    config: null,
-    label: `label ${id}`,
-    parts: 1,
-  });
-  // Both backups lie early in segment 1, one after the other.
-  const startLsn = SEGMENT_BYTES + 80 * day;
-  const backup = sampleBackup(day, { manifestDigest, parent, startLsn, endLsn: startLsn + 40 });
-  await createCatalogEntry(store, ARCHIVE, { ...backup, parts: 1 });
-}
-
-/** A temporary directory, `root`, that holds the repository and its key file. */
-interface Sample extends AsyncDisposable {
-  readonly root: string;
-  readonly repository: string;
-  readonly keyFile: string;
-  /** The content of the key file. */
-  readonly secret: string;
-  /** Runs a subcommand of `pgraft archive` on the repository. */
-  run(line: string): Promise<CliResult>;
-}
-
-/** Writes the archive with the code that a node uses. */
-async function createSample({ encrypts = true } = {}): Promise<Sample> {
-  const root = await Deno.makeTempDir({ prefix: "pgraft-test-" });
-  const repository = join(root, "target");
-  const keyFile = join(root, "key");
-  const key = generateBackupKey();
-  await Deno.mkdir(repository);
-  await Deno.writeTextFile(keyFile, key.secret, { mode: 0o600 });
-
-  const { backup: defaultSettings } = await loadBackupSettings([], {}, () => Promise.resolve(null));
-  using access = await accessRepository(repository, defaultSettings, new AbortController().signal);
-  await createRepositoryMarker(access, "shop");
-  const opened = present(
-    await openRepository(access, () => ({ keys: [key], encrypts, waivers: null })),
-    "a repository",
-  );
-  await createJsonObject(opened.store, `archives/${ARCHIVE_ID}`, storedIdentityOf(ARCHIVE));
-
-  const store = opened.archive(ARCHIVE_ID);
-  await storeWal(store, { history: HISTORY_BEFORE_FORK, fromLsn: SEGMENT_BYTES, toLsns: [ABANDONED_END_LSN] });
-  await storeWal(store, { history: HISTORY, fromLsn: FORK_LSN, toLsns: [END_LSN - 80, END_LSN] });
-  await storeBackup(store, FULL_BACKUP);
-  await storeBackup(store, INCREMENTAL_BACKUP);
-  await updateKeptMarks(store, { ...ARCHIVE, backups: [sampleBackup(0), sampleBackup(1, { isKept: true })] });
-
-  const env = {
-    PGRAFT_CONFIG: join(root, "none.conf"),
-    PGRAFT_NODE_DATA_DIR: root,
-    PGRAFT_BACKUP_REPOSITORY: repository,
-    PGRAFT_BACKUP_KEY_FILE: keyFile,
-  };
-  return {
-    root,
-    repository,
-    keyFile,
-    secret: key.secret,
-    run: (line) => runMain(["archive", ...line.split(" ")], { env }),
-    [Symbol.asyncDispose]: () => Deno.remove(root, { recursive: true }),
-  };
-}
-
-/** Returns the path of the object in a folder of the archive whose name starts with `prefix`. */
-async function findObject({ repository }: Sample, folder: string, prefix: string): Promise<string> {
-  const directory = join(repository, ARCHIVE_ID, folder);
-  const name = (await listNames(directory)).find((entry) => entry.startsWith(prefix));
-  return join(directory, present(name, prefix));
-}
-
-/** Returns the path of the object that holds a backup's data. */
-function findBackupData(sample: Sample, backupId: string): Promise<string> {
-  return findObject(sample, `base/${backupId}`, "00000000");
-}
-
-/** Returns the path of segment 3's object. It is named after its first LSN, in the folder of the second writer. */
-function findSegment3(sample: Sample): Promise<string> {
-  const writer = 2;
-  const timeline = 4;
-  return findObject(sample, `wal/${walFolderName(writer, timeline, 2 * SEGMENT_BYTES)}`, "0000000000300000");
-}
-
-/** Flips one bit, at an arbitrary offset that every object has. */
-async function corrupt(path: string): Promise<void> {
-  const offset = 30;
-  const bytes = await Deno.readFile(path);
-  await Deno.writeFile(path, bytes.with(offset, (bytes[offset] ?? 0) ^ 1));
-}
-
-/** Adds a second archive, "2028", whose identity file is empty. */
-function addUnreadableArchive({ repository }: Sample): Promise<void> {
-  return Deno.writeTextFile(join(repository, "archives", "2028.1"), "");
-}
-
-/** Masks what differs in each run, so that output fits a snapshot: the directory, key IDs and progress. */
-function mask({ root }: Sample, output: string): string {
-  return output
-    .replaceAll(root, "ROOT")
-    .replaceAll(/(?<![\w/-])[0-9a-f]{16}\b/g, "KEY")
-    .replaceAll(/^Unpacking, .*\n/gm, "");
-}
-
-// The format. `FormatReader` shares no code with pgraft, and follows only docs/internals/backup-format.md.
-
 /** Gives the reader an unrelated key too, so that it has to find the right one. */
 function createFormatReader({ repository, secret }: Sample): FormatReader {
   return new FormatReader(repository, `${generateBackupKey().secret}\n${secret}\n`);
@@ -239,9 +95,9 @@ for (const [kind, encrypts] of Object.entries({ "a plain": false, "an encrypted"
     const files = createFormatReader(sample).files(ARCHIVE_ID, "1");
 
     assertEquals(Object.fromEntries([...files].map(([path, bytes]) => [path, bytes.toString()])), {
-      backup_label: "label 1",
-      changed: "aabb".padEnd(SEGMENT_BYTES, "a"),
-      truncated: "abc",
+      backup_label: "label 1", // `storeBackup()` labels each backup with its ID.
+      changed: "aabb".padEnd(SEGMENT_BYTES, "a"), // The incremental backup has "bb" at offset 2.
+      truncated: "abc", // The first 3 bytes of "abcdef".
       empty: "",
     });
   });
@@ -303,7 +159,8 @@ Deno.test("archive wal-get returns a history file with a line for each ancestor"
   const ofTimeline2 = await walGet(sample, "00000002.history");
   const ofTimeline4 = await walGet(sample, "00000004.history");
 
-  // A line is the ancestor, the LSN at which it was left, and a reason. 0/200320 is FORK_LSN.
+  // A line is the ancestor, the LSN at which it was left, and a reason. Timeline 2 begins at 0/8, and timeline 4 at
+  // FORK_LSN, which is 0/200320.
   assertMatch(ofTimeline2.toString(), /^1\t0\/8\t.*\n$/);
   assertMatch(ofTimeline4.toString(), /^1\t0\/8\t.*\n2\t0\/200320\t.*\n$/);
 });
@@ -341,25 +198,31 @@ for (const [description, name] of Object.entries(ABSENT_FILES)) {
 const ABORT_RECOVERY = 255;
 const SEGMENT_3 = "000000040000000000000003";
 
-/** Runs a `wal-get` that must abort recovery, and returns its masked message. */
-async function abortedWalGet(sample: Sample, { name = SEGMENT_3, to = "file", options = "" } = {}): Promise<string> {
-  const { code, err } = await sample.run(`wal-get ${name} ${join(sample.root, to)} ${options}`.trim());
-  assertEquals(code, ABORT_RECOVERY, err);
-  return mask(sample, err);
+/** Runs `wal-get`, by default for segment 3 of timeline 4. `to` is the destination, below the root. */
+function runWalGet(sample: Sample, { name = SEGMENT_3, to = "file", options = "" } = {}): Promise<CliResult> {
+  return sample.run(`wal-get ${name} ${join(sample.root, to)} ${options}`.trim());
 }
 
 Deno.test("archive wal-get aborts recovery at damaged WAL", async (t) => {
   await using sample = await createSample();
   await corrupt(await findSegment3(sample));
 
-  await assertWording(t, await abortedWalGet(sample));
+  const { code, err } = await runWalGet(sample);
+
+  assertEquals(code, ABORT_RECOVERY, err);
+  assertStringIncludes(err, "is corrupted or forged");
+  await assertWording(t, mask(sample, err));
 });
 
 Deno.test("archive wal-get aborts recovery at a gap in the WAL", async (t) => {
   await using sample = await createSample();
   await Deno.remove(await findSegment3(sample));
 
-  await assertWording(t, await abortedWalGet(sample));
+  const { code, err } = await runWalGet(sample);
+
+  assertEquals(code, ABORT_RECOVERY, err);
+  assertStringIncludes(err, "missing WAL at 0/300000, although later WAL was archived");
+  await assertWording(t, mask(sample, err));
 });
 
 for (const name of ["000000020000000000000002", "00000003.history"]) {
@@ -367,7 +230,11 @@ for (const name of ["000000020000000000000002", "00000003.history"]) {
     await using sample = await createSample();
     await Deno.remove(join(sample.repository, ARCHIVE_ID, "history/00000004"), { recursive: true });
 
-    await assertWording(t, await abortedWalGet(sample, { name }));
+    const { code, err } = await runWalGet(sample, { name });
+
+    assertEquals(code, ABORT_RECOVERY, err);
+    assertStringIncludes(err, "history/00000004 is missing or corrupted");
+    await assertWording(t, mask(sample, err));
   });
 }
 
@@ -375,38 +242,52 @@ Deno.test("archive wal-get aborts recovery if the repository is missing", async 
   await using sample = await createSample();
   await Deno.remove(sample.repository, { recursive: true });
 
-  await assertWording(t, await abortedWalGet(sample));
+  const { code, err } = await runWalGet(sample);
+
+  assertEquals(code, ABORT_RECOVERY, err);
+  assertStringIncludes(err, "contains no pgraft archive");
+  await assertWording(t, mask(sample, err));
 });
 
 Deno.test("archive wal-get aborts recovery if it has the wrong key", async (t) => {
   await using sample = await createSample();
   await Deno.writeTextFile(sample.keyFile, generateBackupKey().secret);
 
-  const message = await abortedWalGet(sample);
+  const { code, err } = await runWalGet(sample);
 
+  assertEquals(code, ABORT_RECOVERY, err);
+  assertStringIncludes(err, "uses the unknown key");
   // Any of the objects that are read concurrently can fail first.
-  await assertWording(t, message.replace(/\S+\/\S+/, "OBJECT"));
+  await assertWording(t, mask(sample, err).replace(/\S+\/\S+/, "OBJECT"));
 });
 
 Deno.test("archive wal-get aborts recovery if it would have to choose among archives", async (t) => {
   await using sample = await createSample();
   await addUnreadableArchive(sample);
 
-  await assertWording(t, await abortedWalGet(sample));
+  const { code, err } = await runWalGet(sample);
+
+  assertEquals(code, ABORT_RECOVERY, err);
+  assertStringIncludes(err, "has several archives. Choose one with --archive");
+  await assertWording(t, mask(sample, err));
 });
 
-const USER_MISTAKES = {
-  "an unknown archive": { options: "--archive 1" },
-  "an unknown option": { options: "--backup-keyfile /a" },
-  "a destination in a missing directory": { to: "file/none" },
-  "an unexpanded placeholder": { name: "%f" },
-};
+const USER_MISTAKES = [
+  { mistake: "an unknown archive", command: { options: "--archive 1" }, problem: "Archive 1 does not exist" },
+  { mistake: "an unknown option", command: { options: "--backup-keyfile /a" }, problem: "Unknown option" },
+  { mistake: "a destination in a missing directory", command: { to: "file/none" }, problem: "No such file" },
+  { mistake: "an unexpanded placeholder", command: { name: "%f" }, problem: 'Invalid value "%f"' },
+];
 
-for (const [mistake, command] of Object.entries(USER_MISTAKES)) {
+for (const { mistake, command, problem } of USER_MISTAKES) {
   Deno.test(`archive wal-get aborts recovery for ${mistake}`, async (t) => {
     await using sample = await createSample();
 
-    await assertWording(t, await abortedWalGet(sample, command));
+    const { code, err } = await runWalGet(sample, command);
+
+    assertEquals(code, ABORT_RECOVERY, err);
+    assertStringIncludes(err, problem);
+    await assertWording(t, mask(sample, err));
   });
 }
 
@@ -418,6 +299,9 @@ Deno.test("archive list shows the recovery window and the backups", async (t) =>
   const { code, out } = await sample.run("list");
 
   assertEquals(code, EXIT.ok);
+  assertMatch(out, /Recovery window:\n.* to 0\/4000A0\)/); // Up to END_LSN.
+  assertMatch(out, /^0 +full /m);
+  assertMatch(out, /^1 +incr /m);
   await assertWording(t, mask(sample, out));
 });
 
@@ -445,47 +329,204 @@ Deno.test("archive list still describes an archive beside one that can't be read
   assertEquals(readable.wal[0].end_lsn, formatLsn(END_LSN));
 });
 
-/** Runs an export to "copy", or another path below the root, that must fail. Returns its masked message. */
-async function failedExport(sample: Sample, { to = "copy", options = "" } = {}): Promise<string> {
-  const { code, err } = await sample.run(`export ${join(sample.root, to)} ${options}`.trim());
-  assertEquals(code, EXIT.failure, err);
-  return mask(sample, err);
+/** Runs an export to "copy", or another path below the root. At first, the root holds "key" and "target". */
+function runExport(sample: Sample, { to = "copy", options = "" } = {}): Promise<CliResult> {
+  return sample.run(`export ${join(sample.root, to)} ${options}`.trim());
 }
 
 Deno.test("archive export refuses a directory that is not empty", async (t) => {
   await using sample = await createSample();
 
-  const message = await failedExport(sample, { to: "." });
+  const { code, err } = await runExport(sample, { to: "." });
 
+  assertEquals(code, EXIT.failure, err);
   assertEquals(await listNames(sample.root), ["key", "target"]);
-  await assertWording(t, message);
+  assertStringIncludes(err, "is not empty");
+  await assertWording(t, mask(sample, err));
 });
 
 Deno.test("archive export refuses a time outside the recovery window", async (t) => {
   await using sample = await createSample();
 
-  const message = await failedExport(sample, { options: "--to 2020-01-01T00:00Z" });
+  const { code, err } = await runExport(sample, { options: "--to 2020-01-01T00:00Z" });
 
+  assertEquals(code, EXIT.failure, err);
   assertEquals(await listNames(sample.root), ["key", "target"]);
-  await assertWording(t, message);
+  assertStringIncludes(err, "Cannot restore 2020-01-01T00:00:00.000Z");
+  await assertWording(t, mask(sample, err));
 });
 
 Deno.test("archive export refuses to map a tablespace that the backup lacks", async (t) => {
   await using sample = await createSample();
 
-  const message = await failedExport(sample, { options: "-T /a=/b" });
+  const { code, err } = await runExport(sample, { options: "-T /a=/b" });
 
+  assertEquals(code, EXIT.failure, err);
   assertEquals(await listNames(join(sample.root, "copy")), []);
-  await assertWording(t, message);
+  assertStringIncludes(err, "The backup has no tablespace in /a");
+  await assertWording(t, mask(sample, err));
 });
 
 Deno.test("archive export leaves only an empty directory of a damaged backup", async (t) => {
   await using sample = await createSample();
   await corrupt(await findBackupData(sample, "1"));
 
-  const message = await failedExport(sample);
+  const { code, err } = await runExport(sample);
 
+  assertEquals(code, EXIT.failure, err);
   assertEquals(await listNames(sample.root), ["copy", "key", "target"]);
   assertEquals(await listNames(join(sample.root, "copy")), []);
-  await assertWording(t, message);
+  assertStringIncludes(err, "is corrupted or forged");
+  await assertWording(t, mask(sample, err));
 });
+
+// The sample repository
+
+/** A temporary directory, `root`, that holds the repository and its key file. */
+interface Sample extends AsyncDisposable {
+  readonly root: string;
+  readonly repository: string;
+  readonly keyFile: string;
+  /** The content of the key file. */
+  readonly secret: string;
+  /** Runs a subcommand of `pgraft archive` on the repository. */
+  run(line: string): Promise<CliResult>;
+}
+
+/** Writes the archive with the code that a node uses. */
+async function createSample({ encrypts = true } = {}): Promise<Sample> {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-test-" });
+  const repository = join(root, "target");
+  const keyFile = join(root, "key");
+  const key = generateBackupKey();
+  await Deno.mkdir(repository);
+  await Deno.writeTextFile(keyFile, key.secret, { mode: 0o600 });
+
+  const { backup: defaultSettings } = await loadBackupSettings([], {}, () => Promise.resolve(null));
+  using access = await accessRepository(repository, defaultSettings, new AbortController().signal);
+  await createRepositoryMarker(access, "shop");
+  // Without `waivers`, no check of an object's authenticity is skipped.
+  const opened = present(
+    await openRepository(access, () => ({ keys: [key], encrypts, waivers: null })),
+    "a repository",
+  );
+  await createJsonObject(opened.store, `archives/${ARCHIVE_ID}`, storedIdentityOf(ARCHIVE));
+
+  const store = opened.archive(ARCHIVE_ID);
+  await storeWal(store, { history: HISTORY_BEFORE_FORK, fromLsn: SEGMENT_BYTES, toLsns: [ABANDONED_END_LSN] });
+  await storeWal(store, { history: HISTORY, fromLsn: FORK_LSN, toLsns: [END_LSN - 80, END_LSN] });
+  await storeBackup(store, FULL_BACKUP);
+  await storeBackup(store, INCREMENTAL_BACKUP);
+  await updateKeptMarks(store, { ...ARCHIVE, backups: [sampleBackup(0), sampleBackup(1, { isKept: true })] });
+
+  const env = {
+    PGRAFT_CONFIG: join(root, "none.conf"),
+    PGRAFT_NODE_DATA_DIR: root,
+    PGRAFT_BACKUP_REPOSITORY: repository,
+    PGRAFT_BACKUP_KEY_FILE: keyFile,
+  };
+  return {
+    root,
+    repository,
+    keyFile,
+    secret: key.secret,
+    run: (line) => runMain(["archive", ...line.split(" ")], { env }),
+    [Symbol.asyncDispose]: () => Deno.remove(root, { recursive: true }),
+  };
+}
+
+/** Archives the WAL from `fromLsn` on, with an upload that ends at each of `toLsns`. */
+async function storeWal(
+  store: ObjectStore,
+  { history, fromLsn, toLsns }: { history: WalHistory; fromLsn: number; toLsns: number[] },
+): Promise<void> {
+  const archive = { ...ARCHIVE, history, position: { timeline: 0, folder: "", lsn: fromLsn, atMs: 0 } };
+  const writer = new WalWriter(archive);
+  for (const lsn of toLsns) {
+    while (writer.positionIn(archive).lsn < lsn) {
+      await writer.upload(
+        store,
+        archive,
+        { lsn, atMs: backupDay(2) + lsn },
+        ({ timeline, startLsn, endLsn }) => Promise.resolve(walBytes(timeline, startLsn, endLsn)),
+      );
+    }
+  }
+}
+
+interface BackupContent {
+  /** The day on which it was taken, which is also its ID. */
+  readonly day: number;
+  /** The backup that an incremental one builds on. */
+  readonly parent: string | null;
+  /** The size of each file in the data directory. */
+  readonly sizes: Record<string, number>;
+  /** The pieces of those files that this backup stores. */
+  readonly pieces: readonly { path: string; offset: number; text: string }[];
+}
+
+/** Stores a base backup, with all of its data in one object. */
+async function storeBackup(store: ObjectStore, { day, parent, sizes, pieces }: BackupContent): Promise<void> {
+  const id = String(day);
+  const buffer = Buffer.alloc(2 * SEGMENT_BYTES);
+  const dataBytes = buffer.write(pieces.map(({ text }) => text).join(""));
+  const index = pieces.map(({ path, offset, text }) => [path, offset, text.length] as const);
+  await store.create(backupKeys(id).part(0), encodePart(buffer, dataBytes, index));
+  const manifestDigest = await createManifest(store, id, {
+    files: Object.entries(sizes).map(([path, bytes]) => ({ path, bytes })),
+    directories: [],
+    tablespaces: [],
+    major: 15,
+    superuser: "postgres",
+    hasChecksums: true,
+    databases: {},
+    databaseNames: {},
+    config: null,
+    label: `label ${id}`,
+    parts: 1,
+  });
+  // Both backups lie early in segment 1, one after the other.
+  const startLsn = SEGMENT_BYTES + 80 * day;
+  const backup = sampleBackup(day, { manifestDigest, parent, startLsn, endLsn: startLsn + 40 });
+  await createCatalogEntry(store, ARCHIVE, { ...backup, parts: 1 });
+}
+
+/** Returns the path of the object in a folder of the archive whose name starts with `prefix`. */
+async function findObject({ repository }: Sample, folder: string, prefix: string): Promise<string> {
+  const directory = join(repository, ARCHIVE_ID, folder);
+  const name = (await listNames(directory)).find((entry) => entry.startsWith(prefix));
+  return join(directory, present(name, prefix));
+}
+
+/** Returns the path of the object that holds a backup's data. It is named after its number, 0. */
+function findBackupData(sample: Sample, backupId: string): Promise<string> {
+  return findObject(sample, `base/${backupId}`, "00000000");
+}
+
+/** Returns the path of segment 3's object, which is named after its first LSN. */
+function findSegment3(sample: Sample): Promise<string> {
+  // A folder is named after its writer's claim on the archive, its timeline and its first segment.
+  const timeline = 4;
+  const folder = walFolderName(ARCHIVE.claim.number, timeline, 2 * SEGMENT_BYTES);
+  return findObject(sample, `wal/${folder}`, "0000000000300000");
+}
+
+/** Flips one bit, at an arbitrary offset that every object has. */
+async function corrupt(path: string): Promise<void> {
+  const offset = 30;
+  const bytes = await Deno.readFile(path);
+  await Deno.writeFile(path, bytes.with(offset, (bytes[offset] ?? 0) ^ 1));
+}
+
+/** Adds a second archive, "2028", whose identity file is empty. */
+function addUnreadableArchive({ repository }: Sample): Promise<void> {
+  return Deno.writeTextFile(join(repository, "archives", "2028.1"), "");
+}
+
+/** Masks what differs in each run, so that output fits a snapshot: the directory, key IDs and progress. */
+function mask({ root }: Sample, output: string): string {
+  return output
+    .replaceAll(root, "ROOT")
+    .replaceAll(/(?<![\w/-])[0-9a-f]{16}\b/g, "KEY")
+    .replaceAll(/^Unpacking, .*\n/gm, "");
+}

@@ -5,6 +5,7 @@ import type { CtlClient } from "../../ctl/client.ts";
 import { CommandFailure, EXIT } from "../../framework/failure.ts";
 import { waitForUpload } from "./cluster_archive.ts";
 
+/** The recovery target, at an arbitrary time. */
 const TARGET = { kind: "time", atMs: 1000 } as const;
 const UPLOAD_INTERVAL_MS = 0;
 const NEVER_ABORTED = new AbortController().signal;
