@@ -34,19 +34,21 @@ function* changeRandomly(seed: number, keyCount: number): Generator<Checkpoint> 
     assertEquals(sorted.get(key), model.get(key) ?? null);
 
     // First it grows, then it shrinks, so that blocks are split and joined.
-    const setsInTwenty = step < 12_000 ? 16 : 1;
-    if (randomBelow(random, 20) < setsInTwenty) {
+    const isGrowing = step < 12_000;
+    const setsInTwentyChanges = isGrowing ? 16 : 1;
+    if (randomBelow(random, 20) < setsInTwentyChanges) {
       sorted.set({ key, step });
       model.set(key, { key, step });
     } else {
       sorted.delete(key);
       model.delete(key);
     }
-    // The interval is odd, so that the prefix takes each length in turn.
+    // 997 is one more than a multiple of 4, so that the prefix takes each length from 0 to 3 in turn.
     if (step % 997 === 0) yield { sorted, expected: inOrder(model), prefix: key.slice(0, step % 4) };
   }
 }
 
+// 300 keys fit into one block of 512, and 5000 do not. The seeds are arbitrary.
 const WORKLOADS = [
   { name: "one block", keyCount: 300, seeds: [1, 3] },
   { name: "many blocks", keyCount: 5000, seeds: [2, 4] },

@@ -13,60 +13,10 @@ import { KV_CHANGE_EVENT } from "./schemas.ts";
 import { MAX_HISTORY_CHANGES } from "./store.ts";
 import { MAX_WATCHERS, WatchHub } from "./watch_hub.ts";
 
-/** More changes than the history holds. */
+/** More changes than the history holds, which is `MAX_HISTORY_CHANGES`. */
 const MANY_CHANGES = 20_000;
 
 type EventReader = ReadableStreamDefaultReader<ServerSentEventMessage>;
-
-/** An event in short form, such as "3: c" for a change of key "c" at revision 3. */
-function summarize({ event, id, data = "" }: ServerSentEventMessage): string {
-  const payload = JSON.parse(data);
-  if (event === "change") return `${id}: ${v.parse(KV_CHANGE_EVENT, payload).changes.map(({ key }) => key).join(" ")}`;
-  if (event === "progress") return `progress ${id}`;
-  return event === "compacted" ? `compacted, oldest ${payload.oldest_revision}` : payload.code;
-}
-
-interface FakeNode {
-  readonly hub: WatchHub;
-  /** How many subscriptions to the node's changes the hub holds. */
-  subscriptions(): number;
-  put(key: string): void;
-  stop(): void;
-  /** Removes the node from its cluster. The hub notices that at the next change. */
-  remove(): void;
-}
-
-function fakeNode(): FakeNode {
-  const kv = createKvMachine();
-  const listeners = new Set<() => void>();
-  const stop = new AbortController();
-  let stage: NodeStage = "running";
-  const notify = (): void => {
-    for (const listener of listeners) listener();
-  };
-  const hub = new WatchHub({
-    get stage(): NodeStage {
-      return stage;
-    },
-    signal: stop.signal,
-    state: <S>() => kv as S,
-    raft: {
-      onChange: (listener) => {
-        listeners.add(listener);
-        return () => void listeners.delete(listener);
-      },
-    },
-  });
-  const put = (key: string): void => {
-    const data = encodeKvOperation({ type: "put", key, value: "", returnPrevious: false });
-    kv.applyOperation({ kind: "custom", data }, kv.getLastAppliedIndex() + 1);
-    notify();
-  };
-  const remove = (): void => {
-    stage = "removed";
-  };
-  return { hub, put, remove, stop: () => stop.abort(), subscriptions: () => listeners.size };
-}
 
 /** Watches the keys with `prefix` from the revision that follows `after`. Aborting `signal` disconnects. */
 function watch({ hub }: FakeNode, { after = 0, prefix = "", signal = new AbortController().signal } = {}): EventReader {
@@ -98,7 +48,7 @@ Deno.test("a watcher gets the history and then new changes, once and in order", 
   node.put("a");
   node.put("b");
 
-  const reader = watch(node);
+  const reader = watch(node, { after: 0 });
   const history = await read(reader, 3);
   const newChanges = read(reader, 2);
   node.put("c");
@@ -117,7 +67,7 @@ Deno.test("a watcher of a prefix does not fall behind because other keys change"
 
   for (let n = 0; n < MANY_CHANGES; n++) {
     node.put(`k${n % 10}`);
-    // Let the watcher run now and then, before the history overflows.
+    // Let the watcher run at an interval well below `MAX_HISTORY_CHANGES`, before the history overflows.
     if (n % 5000 === 0) await Promise.resolve();
   }
   node.put("x");
@@ -128,11 +78,12 @@ Deno.test("a watcher of a prefix does not fall behind because other keys change"
 
 Deno.test("a watcher that does not read is ended as soon as its next revision is compacted", async () => {
   const node = fakeNode();
-  const reader = watch(node);
+  const reader = watch(node, { after: 0 });
 
   for (let n = 0; n < MANY_CHANGES; n++) node.put("k");
 
   assertNoWatcherLeft(node);
+  // The watcher needed revision 1, and was ended by the very put that dropped it from the history.
   assertEquals(await readUntilClosed(reader), ["progress 0", "compacted, oldest 2"]);
 });
 
@@ -241,3 +192,53 @@ Deno.test("a watcher that leaves a full node makes room for another", async () =
   assertEquals(node.hub.list().length, MAX_WATCHERS);
   node.stop();
 });
+
+/** An event in short form: "3: c" is a change of key "c" at revision 3. An "end" event is shown by its code. */
+function summarize({ event, id, data = "" }: ServerSentEventMessage): string {
+  const payload = JSON.parse(data);
+  if (event === "change") return `${id}: ${v.parse(KV_CHANGE_EVENT, payload).changes.map(({ key }) => key).join(" ")}`;
+  if (event === "progress") return `progress ${id}`;
+  return event === "compacted" ? `compacted, oldest ${payload.oldest_revision}` : payload.code;
+}
+
+interface FakeNode {
+  readonly hub: WatchHub;
+  /** How many subscriptions to the node's changes the hub holds. */
+  subscriptions(): number;
+  put(key: string): void;
+  stop(): void;
+  /** Removes the node from its cluster. The hub notices that at the next change. */
+  remove(): void;
+}
+
+function fakeNode(): FakeNode {
+  const kv = createKvMachine();
+  const listeners = new Set<() => void>();
+  const stop = new AbortController();
+  let stage: NodeStage = "running";
+  const notify = (): void => {
+    for (const listener of listeners) listener();
+  };
+  const hub = new WatchHub({
+    get stage(): NodeStage {
+      return stage;
+    },
+    signal: stop.signal,
+    state: <S>() => kv as S,
+    raft: {
+      onChange: (listener) => {
+        listeners.add(listener);
+        return () => void listeners.delete(listener);
+      },
+    },
+  });
+  const put = (key: string): void => {
+    const data = encodeKvOperation({ type: "put", key, value: "", returnPrevious: false });
+    kv.applyOperation({ kind: "custom", data }, kv.getLastAppliedIndex() + 1);
+    notify();
+  };
+  const remove = (): void => {
+    stage = "removed";
+  };
+  return { hub, put, remove, stop: () => stop.abort(), subscriptions: () => listeners.size };
+}

@@ -9,86 +9,6 @@ import { waitFor } from "../../tests/kits/base/wait.ts";
 import { HTTP_API } from "../../tests/wording/patterns/http_api.ts";
 import { WatchHub } from "./watch_hub.ts";
 
-/** An event of a stream. */
-interface Event {
-  readonly event: string;
-  readonly id: string | null;
-  readonly data: TestJson;
-}
-
-/** An open event stream, which is cancelled on disposal. */
-interface Stream extends AsyncDisposable {
-  readonly headers: Headers;
-  /** Reads the next `count` events, or fewer if the stream ends. */
-  events(count: number): Promise<Event[]>;
-  disconnect(): Promise<void>;
-}
-
-async function watch(node: ApiTestNode, query = "", headers: Record<string, string> = {}): Promise<Stream> {
-  const response = await node.fetch(`/v1/watch${query}`, { headers });
-  assertEquals(response.status, 200);
-  assert(response.body);
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let unparsed = "";
-
-  async function events(count: number): Promise<Event[]> {
-    const found: Event[] = [];
-    while (found.length < count) {
-      // An empty line ends an event.
-      const end = unparsed.indexOf("\n\n");
-      if (end >= 0) {
-        found.push(eventOf(unparsed.slice(0, end)));
-        unparsed = unparsed.slice(end + "\n\n".length);
-        continue;
-      }
-      const { done, value } = await reader.read();
-      if (done) break;
-      unparsed += value;
-    }
-    return found;
-  }
-  const disconnect = (): Promise<void> => reader.cancel();
-  return { headers: response.headers, events, disconnect, [Symbol.asyncDispose]: disconnect };
-}
-
-/** Parses the `field:value` lines of one event. */
-function eventOf(text: string): Event {
-  const fields = new Map(
-    text.split("\n").map((line) => {
-      const at = line.indexOf(":");
-      return [line.slice(0, at), line.slice(at + 1)];
-    }),
-  );
-  return {
-    event: fields.get("event") ?? "",
-    id: fields.get("id") ?? null,
-    data: JSON.parse(fields.get("data") ?? "{}"),
-  };
-}
-
-/**
- * Counts a node's watchers, which the HTTP API does not show. Until it is disposed, it intercepts the opening of a
- * watch to get hold of the node's `WatchHub`.
- */
-function observeWatchers(): Disposable & { count(): number } {
-  const original = WatchHub.prototype.watch;
-  const hubs = new Set<WatchHub>();
-  WatchHub.prototype.watch = function (options): ReturnType<WatchHub["watch"]> {
-    hubs.add(this);
-    return original.call(this, options);
-  };
-  return {
-    count(): number {
-      const [hub] = hubs;
-      assert(hub, "no watch has been opened");
-      return hub.list().length;
-    },
-    [Symbol.dispose](): void {
-      WatchHub.prototype.watch = original;
-    },
-  };
-}
-
 /** Creates the revisions 1, 2 and 3. */
 async function writeThreeRevisions({ ask }: ApiTestNode): Promise<void> {
   for (const value of ["1", "2", "3"]) await ask("PUT", "/v1/kv/a", { value });
@@ -124,12 +44,12 @@ Deno.test("a watch reports each change under its prefix with the previous record
   withNode(async (node) => {
     await node.ask("PUT", "/v1/kv/old", { value: "0" });
     await using stream = await watch(node, "?prefix=a&previous=true");
-    await stream.events(1);
+    await stream.events(1); // Skips the opening "progress" event.
 
-    await node.ask("PUT", "/v1/kv/a", { value: "1" });
-    await node.ask("PUT", "/v1/kv/b", { value: "1" }); // Revision 3 is outside the prefix.
-    await node.ask("PUT", "/v1/kv/ab", { value: "2" });
-    await node.ask("DELETE", "/v1/kv/a");
+    await node.ask("PUT", "/v1/kv/a", { value: "1" }); // Revision 2
+    await node.ask("PUT", "/v1/kv/b", { value: "1" }); // Revision 3, outside the prefix
+    await node.ask("PUT", "/v1/kv/ab", { value: "2" }); // Revision 4
+    await node.ask("DELETE", "/v1/kv/a"); // Revision 5
 
     const a = { key: "a", value: "1", create_revision: 2, mod_revision: 2, version: 1 };
     const ab = { key: "ab", value: "2", create_revision: 4, mod_revision: 4, version: 1 };
@@ -148,6 +68,7 @@ Deno.test("a watch from revision 1 replays the whole history", () =>
     await using stream = await watch(node, "?from=1");
     const events = await stream.events(4);
 
+    assertEquals(events.map(({ event }) => event), ["progress", "change", "change", "change"]);
     assertEquals(events.map(({ id }) => id), ["0", "1", "2", "3"]);
   }));
 
@@ -158,7 +79,7 @@ Deno.test("a watch from a later revision skips the earlier ones", () =>
     await using stream = await watch(node, "?from=3&key=a");
     const events = await stream.events(2);
 
-    assertEquals(events.map(({ id }) => id), ["2", "3"]);
+    assertEquals(events.map(({ event, id }) => [event, id]), [["progress", "2"], ["change", "3"]]);
   }));
 
 Deno.test("a watch resumes after its Last-Event-ID, whatever revision its query names", () =>
@@ -168,7 +89,7 @@ Deno.test("a watch resumes after its Last-Event-ID, whatever revision its query 
     await using stream = await watch(node, "?from=1", { "last-event-id": "2" });
     const events = await stream.events(2);
 
-    assertEquals(events.map(({ id }) => id), ["2", "3"]);
+    assertEquals(events.map(({ event, id }) => [event, id]), [["progress", "2"], ["change", "3"]]);
   }));
 
 Deno.test("a watch from a compacted revision is refused with the oldest available revision", () =>
@@ -189,6 +110,7 @@ Deno.test("a watch can begin at the oldest revision that a refusal names", () =>
     const refusal = await node.ask("GET", "/v1/watch?from=1");
     const oldest = Number(refusal.body.oldest_revision);
 
+    // No key is named "none", which keeps the large values out of the stream.
     await using stream = await watch(node, `?from=${oldest}&key=none`);
     const [progress] = await stream.events(1);
 
@@ -256,3 +178,84 @@ Deno.test("a malformed watch is refused with the name of the invalid field", () 
       assertMatch(String(body.detail), detail);
     }
   }));
+
+/** An event of a stream. */
+interface Event {
+  readonly event: string;
+  readonly id: string | null;
+  readonly data: TestJson;
+}
+
+/** An open event stream, which is cancelled on disposal. */
+interface Stream extends AsyncDisposable {
+  readonly headers: Headers;
+  /** Reads the next `count` events, or fewer if the stream ends. */
+  events(count: number): Promise<Event[]>;
+  disconnect(): Promise<void>;
+}
+
+/** Opens GET /v1/watch with this query, and asserts that it is accepted. */
+async function watch(node: ApiTestNode, query = "", headers: Record<string, string> = {}): Promise<Stream> {
+  const response = await node.fetch(`/v1/watch${query}`, { headers });
+  assertEquals(response.status, 200);
+  assert(response.body);
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let unparsed = "";
+
+  async function events(count: number): Promise<Event[]> {
+    const found: Event[] = [];
+    while (found.length < count) {
+      // An empty line ends an event.
+      const end = unparsed.indexOf("\n\n");
+      if (end >= 0) {
+        found.push(eventOf(unparsed.slice(0, end)));
+        unparsed = unparsed.slice(end + "\n\n".length);
+        continue;
+      }
+      const { done, value } = await reader.read();
+      if (done) break;
+      unparsed += value;
+    }
+    return found;
+  }
+  const disconnect = (): Promise<void> => reader.cancel();
+  return { headers: response.headers, events, disconnect, [Symbol.asyncDispose]: disconnect };
+}
+
+/** Parses the `field:value` lines of one event. */
+function eventOf(text: string): Event {
+  const fields = new Map(
+    text.split("\n").map((line) => {
+      const at = line.indexOf(":");
+      return [line.slice(0, at), line.slice(at + 1)];
+    }),
+  );
+  return {
+    event: fields.get("event") ?? "",
+    id: fields.get("id") ?? null,
+    data: JSON.parse(fields.get("data") ?? "{}"),
+  };
+}
+
+/**
+ * Counts a node's watchers, which the HTTP API does not show. Until it is disposed, it intercepts the opening of a
+ * watch to get hold of the node's `WatchHub`.
+ */
+function observeWatchers(): Disposable & { count(): number } {
+  const original = WatchHub.prototype.watch;
+  const hubs = new Set<WatchHub>();
+  WatchHub.prototype.watch = function (options): ReturnType<WatchHub["watch"]> {
+    hubs.add(this);
+    return original.call(this, options);
+  };
+  return {
+    count(): number {
+      const [hub] = hubs;
+      assert(hub, "no watch has been opened");
+      return hub.list().length;
+    },
+    [Symbol.dispose](): void {
+      WatchHub.prototype.watch = original;
+    },
+  };
+}
