@@ -3,6 +3,9 @@
  * when a node is wiped. The bootstrap ID is a digest of all initial members, or "" until a node has heard from them
  * all.
  *
+ * A node with an empty data directory decides to "bootstrap", to "wait", or that it was "wiped": the cluster exists
+ * without this data directory, so the node must join it instead.
+ *
  * @module
  */
 import { assertEquals } from "@std/assert";
@@ -16,6 +19,7 @@ import {
 
 const CLUSTER = "c";
 
+/** The incarnation and the key are arbitrary, but differ between members. */
 function initialMember(id: number): InitialMember {
   return { id, incarnation: id * 11, address: `n${id}:7400`, key: `key${id}` };
 }
@@ -31,9 +35,6 @@ const NODE_3 = initialMember(3);
 const ALL = [NODE_1, NODE_2, NODE_3];
 const ALL_BEFORE_WIPE_OF_NODE_1 = [otherIncarnationOf(NODE_1), NODE_2, NODE_3];
 const BOOTSTRAP_ID = bootstrapIdOf(CLUSTER, ALL);
-
-const BOOTSTRAP: BootstrapDecision = { kind: "bootstrap", initialMembers: ALL };
-const WIPED: BootstrapDecision = { kind: "wiped" };
 
 /** The response of a member whose data directory is empty. By default, it has heard from `ALL`. */
 function empty({ incarnation, key }: InitialMember, { bootstrapId = BOOTSTRAP_ID } = {}): BootstrapResponse {
@@ -77,7 +78,7 @@ Deno.test("decideRaftBootstrap() waits if two nodes have not heard from all othe
 Deno.test("decideRaftBootstrap() waits if a node was wiped after another had heard from it", () => {
   const decision = decide({ node2: empty(otherIncarnationOf(NODE_2)), node3: empty(NODE_3) });
 
-  // Both still report the bootstrap ID that covers the old data directory.
+  // Node 1 computes its bootstrap ID with node 2's new data directory. Both others report the ID with the old one.
   assertEquals(decision, { kind: "wait", unreachable: [], disagreeing: [2, 3] });
 });
 
@@ -92,19 +93,19 @@ Deno.test("decideRaftBootstrap() waits if a node has a different member list", (
 Deno.test("decideRaftBootstrap() bootstraps if all nodes are empty and agree", () => {
   const decision = decide({ node2: empty(NODE_2), node3: empty(NODE_3) });
 
-  assertEquals(decision, BOOTSTRAP);
+  assertEquals(decision, { kind: "bootstrap", initialMembers: ALL });
 });
 
 Deno.test("decideRaftBootstrap() bootstraps if another node has done so with this data directory", () => {
   const decision = decide({ node2: bootstrapped(NODE_2, ALL), node3: empty(NODE_3) });
 
-  assertEquals(decision, BOOTSTRAP);
+  assertEquals(decision, { kind: "bootstrap", initialMembers: ALL });
 });
 
 Deno.test("decideRaftBootstrap() bootstraps if another node has done so, although the third is down", () => {
   const decision = decide({ node2: bootstrapped(NODE_2, ALL) });
 
-  assertEquals(decision, BOOTSTRAP);
+  assertEquals(decision, { kind: "bootstrap", initialMembers: ALL });
 });
 
 Deno.test("decideRaftBootstrap() bootstraps if another node has done so, although the third was wiped", () => {
@@ -112,7 +113,7 @@ Deno.test("decideRaftBootstrap() bootstraps if another node has done so, althoug
 
   const decision = decide({ node2: bootstrapped(NODE_2, ALL), node3: wipedNode3 });
 
-  assertEquals(decision, BOOTSTRAP);
+  assertEquals(decision, { kind: "bootstrap", initialMembers: ALL });
 });
 
 Deno.test("decideRaftBootstrap() detects a wipe if the others remember an earlier data directory of this node", () => {
@@ -121,25 +122,25 @@ Deno.test("decideRaftBootstrap() detects a wipe if the others remember an earlie
     node3: bootstrapped(NODE_3, ALL_BEFORE_WIPE_OF_NODE_1),
   });
 
-  assertEquals(decision, WIPED);
+  assertEquals(decision, { kind: "wiped" });
 });
 
 Deno.test("decideRaftBootstrap() detects a wipe if only one node remembers the earlier data directory", () => {
   const decision = decide({ node2: bootstrapped(NODE_2, ALL_BEFORE_WIPE_OF_NODE_1), node3: empty(NODE_3) });
 
-  assertEquals(decision, WIPED);
+  assertEquals(decision, { kind: "wiped" });
 });
 
 Deno.test("decideRaftBootstrap() detects a wipe if a node joined later and does not know the initial members", () => {
   const decision = decide({ node2: bootstrapped(NODE_2, []) });
 
-  assertEquals(decision, WIPED);
+  assertEquals(decision, { kind: "wiped" });
 });
 
 Deno.test("decideRaftBootstrap() detects a wipe if the cluster was bootstrapped without this node", () => {
   const decision = decide({ node2: empty(NODE_2), node3: bootstrapped(NODE_3, [NODE_2, NODE_3]) });
 
-  assertEquals(decision, WIPED);
+  assertEquals(decision, { kind: "wiped" });
 });
 
 Deno.test("decideRaftBootstrap() lets a single node bootstrap at once", () => {
@@ -155,7 +156,7 @@ Deno.test("decideRaftBootstrap() gives every member the same decision, whatever 
     const others = reversed.filter((other) => other !== own);
     const responses = new Map(others.map((member) => [member.id, empty(member)]));
 
-    assertEquals(decideRaftBootstrap(CLUSTER, own, reversed, responses), BOOTSTRAP);
+    assertEquals(decideRaftBootstrap(CLUSTER, own, reversed, responses), { kind: "bootstrap", initialMembers: ALL });
   }
 });
 

@@ -10,7 +10,8 @@ import { ADMISSION } from "./admission_messages.ts";
 import { decryptJoinMessage, parseJoinToken } from "./credentials/join_token.ts";
 
 Deno.test("POST /v1/join", (t) =>
-  // `redeem` sends a join request with a token, and returns the response's body.
+  // `redeem` sends a join request with a token, and returns the response's body. A request with `replacesAs` asks to
+  // take the place of the member called `name`, and `place` is the new node's failure domain.
   withJoinNode(async ({ node, post, redeem }) => {
     const createToken = async (body = {}): Promise<{ token: string; expires_at_ms: number }> =>
       JSON.parse(await post("/v1/join-tokens", body));
@@ -38,6 +39,7 @@ Deno.test("POST /v1/join", (t) =>
     await t.step("rejects a failure domain that would inject a line into the configuration file", async () => {
       const response = await redeem(token, { place: { zone: "a\nsite = b" } });
 
+      // A malformed request gets the same response as one with a wrong token.
       assertMatch(response, /token is invalid/);
     });
 

@@ -39,6 +39,7 @@ Deno.test("the leader can be removed although its successor is slow to commit it
     await leader.server.read(() => {});
     const membership = await membershipOf(group, leader.id);
 
+    // The leader hands over first, so its successor has to commit the removal.
     await membership.executeOnLeader({ kind: "remove", id: leader.id, force: false }, NO_CALL_DEADLINE);
 
     const successor = await groupLeader(group);

@@ -1,3 +1,5 @@
+// `idleNode()` builds a node that opens no port, and `runOn()` gives it a fake Raft server.
+
 import { assertEquals } from "@std/assert";
 import type { LogIdentity } from "../../raft/mod.ts";
 import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";

@@ -68,6 +68,7 @@ Deno.test("POST /v1/transfer responds only after this node has learned of the ne
   const response = postTransfer(follower.routes, { target: 3 });
   await follower.untilSubscribed();
 
+  // The election begins, and node 3 wins it. A response before the second step would name node 1, or no leader.
   follower.learn({ term: 4, leaderId: NO_LEADER });
   follower.learn({ term: 4, leaderId: 3 });
 

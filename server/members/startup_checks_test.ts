@@ -1,4 +1,4 @@
-import { assertMatch, assertRejects, assertThrows } from "@std/assert";
+import { assertMatch, assertRejects, assertStringIncludes, assertThrows } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { Node } from "../node.ts";
@@ -6,6 +6,7 @@ import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkPortsAvailable } from "./local/ports.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** A node's configuration with free ports, and with the given flags on top. */
@@ -37,12 +38,14 @@ Deno.test("checkPortsAvailable() accepts free ports", async () => {
 Deno.test("checkPortsAvailable() names the setting of a port that is in use", async (t) => {
   using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const usedAddress = `127.0.0.1:${listener.addr.port}`;
+  const settingsByFlag = { "api-listen": "listen in [api]", "router-read-only": "read_only in [router]" };
 
-  for (const flag of ["api-listen", "router-read-only"]) {
+  for (const [flag, setting] of Object.entries(settingsByFlag)) {
     const config = await configOf({ [flag]: usedAddress });
 
     const { message } = assertThrows(() => checkPortsAvailable(config), Error);
 
+    assertStringIncludes(message, `set ${setting}`);
     await assertWording(t, message.replace(usedAddress, "ADDRESS"));
   }
 });

@@ -44,12 +44,13 @@ async function createNodeDirectory(): Promise<NodeDirectory> {
 
 Deno.test("a CA key that was confirmed without a secret_file still follows the secret", async () => {
   await using node = await createNodeDirectory();
+  // A node that has generated its own secret may be given another when the cluster grows, so this fixes nothing.
   await confirmCa(await node.start());
 
   await node.start({ secret: generateClusterSecret() });
   assertNotEquals(await node.readCaKey(), SHARED_CA_KEY);
-  await node.start({ secret: SHARED_SECRET });
 
+  await node.start({ secret: SHARED_SECRET });
   assertEquals(await node.readCaKey(), SHARED_CA_KEY);
 });
 
@@ -69,5 +70,6 @@ Deno.test("a rotated secret yields the confirmed CA key", async () => {
 
   const rotated = await generateNextSecret(config, SHARED_SECRET);
 
+  // The new secret embeds the CA's key, so that a node that joins with it derives the same CA as the members.
   assertEquals(deriveCaKey(rotated), SHARED_CA_KEY);
 });

@@ -1,3 +1,5 @@
+// Tests the TLS certificates that pgraft issues to its nodes. One is "current" if it needs no renewal.
+
 import { assertEquals } from "@std/assert";
 import { verifyTls } from "../../platform/tls/verify.ts";
 import { generateCa, generateTlsKey, isCertificateCurrent, issueNodeCertificate } from "./certificates.ts";

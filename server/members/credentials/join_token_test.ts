@@ -22,6 +22,7 @@ import {
 import { USED_JOIN_TOKENS } from "./join_token_state.ts";
 
 const SECRET = "secret";
+/** Arbitrary: only the member that admits a node checks the expiry. */
 const EXPIRES_AT_MS = 1234;
 const authority = generateCa();
 const memberKey = generateTlsKey();
@@ -37,10 +38,13 @@ function tokenFor(address: { host: string; port: number }): JoinToken {
 }
 
 const TOKEN = tokenFor({ host: "fd00::1", port: 8008 });
-const ENCRYPTED = encryptJoinMessage(TOKEN.key, { a: 1 });
+const MESSAGE = { a: 1 };
+const ENCRYPTED = encryptJoinMessage(TOKEN.key, MESSAGE);
 
 Deno.test("a join token preserves an IPv6 address", () => {
-  assertEquals(TOKEN.address.host, "fd00::1");
+  const token = tokenFor({ host: "fd00::1", port: 8008 });
+
+  assertEquals(token.address.host, "fd00::1");
 });
 
 Deno.test("a join token's ID encodes its expiry", () => {
@@ -48,7 +52,7 @@ Deno.test("a join token's ID encodes its expiry", () => {
 });
 
 Deno.test("a join message decrypts with the cluster secret and its token's ID", () => {
-  assertEquals(decryptJoinMessage(joinTokenKey(SECRET, TOKEN.id), ENCRYPTED), { a: 1 });
+  assertEquals(decryptJoinMessage(joinTokenKey(SECRET, TOKEN.id), ENCRYPTED), MESSAGE);
 });
 
 Deno.test("a join message does not decrypt with another secret", () => {
@@ -56,6 +60,7 @@ Deno.test("a join message does not decrypt with another secret", () => {
 });
 
 Deno.test("a join message does not decrypt if the expiry in its token's ID is forged", () => {
+  // The ID begins with the expiry in hexadecimal, so this moves it into the far future.
   const forgedId = `f${TOKEN.id.slice(1)}`;
 
   assertEquals(decryptJoinMessage(joinTokenKey(SECRET, forgedId), ENCRYPTED), null);
@@ -128,6 +133,7 @@ Deno.test("a joining node retries if the response is incomplete", async () => {
 });
 
 Deno.test("a joining node retries if the response is too large", async () => {
+  // The limit is 1 MiB.
   await using member = startFakeMember(memberKey, () => new Response("{".repeat(10_000_000)));
 
   const joining = redeemJoinToken(member.token, JOIN_REQUEST, failInsteadOfRetry);
@@ -137,11 +143,11 @@ Deno.test("a joining node retries if the response is too large", async () => {
 });
 
 /** One attempt of a node to join. The node keeps the attempt's ID when it repeats its request. */
-const FIRST_USE = { tokenId: "a", attempt: "x" };
+const FIRST_USE = { tokenId: "a", attempt: "x", takenIds: [1, 3] };
 
-/** Records a use of a token in the replicated state, and returns the verdict. The node IDs 1 and 3 are taken. */
-function redeem(machine: NodeMachine, use: { tokenId: string; attempt: string }): unknown {
-  return applyTo(machine, USED_JOIN_TOKENS, { ...use, replaces: null, takenIds: [1, 3] });
+/** Records a use of a token in the replicated state, and returns the verdict. `takenIds` are the members' IDs. */
+function redeem(machine: NodeMachine, use: typeof FIRST_USE): unknown {
+  return applyTo(machine, USED_JOIN_TOKENS, { ...use, replaces: null });
 }
 
 /** The state after `FIRST_USE` has admitted node 2: the original, and a copy from a snapshot. */
@@ -170,6 +176,7 @@ Deno.test("a used join token admits only the attempt that used it", () => {
 
 Deno.test("a second join token does not hand out the ID of the first", () => {
   for (const machine of statesAfterFirstUse()) {
-    assertEquals(redeem(machine, { tokenId: "b", attempt: "y" }), { kind: "admitted", nodeId: 4 });
+    // 1 and 3 are members, and 2 is reserved by the first token.
+    assertEquals(redeem(machine, { tokenId: "b", attempt: "y", takenIds: [1, 3] }), { kind: "admitted", nodeId: 4 });
   }
 });

@@ -58,7 +58,10 @@ function rotate(secret: string, { unknownTo = [] }: { unknownTo?: number[] } = {
   return { type: "rotate", secret, unknownTo };
 }
 
-/** A node's view of the secret after the cluster has set `FIRST_SECRET`, and then applied the commands. */
+/**
+ * A node's view of the secret after the cluster has set `FIRST_SECRET`, and then applied the commands. `stored` is the
+ * latest secret. `accepted` is what credentials are checked against: the same, or else a value that nobody knows.
+ */
 async function secretAfter(
   ...commands: SecretCommand[]
 ): Promise<{ stored: string; accepted: string; isExposed: boolean }> {
@@ -73,6 +76,7 @@ async function secretAfter(
 }
 
 Deno.test("the secret stays accepted if an announced removal does not happen", async () => {
+  // The current incarnation is still a member.
   const secret = await secretAfter(depart(CURRENT));
 
   assertEquals(secret, { stored: FIRST_SECRET, accepted: FIRST_SECRET, isExposed: false });
@@ -86,7 +90,7 @@ Deno.test("the secret is not accepted after a removal", async () => {
 });
 
 Deno.test("a secret that was rotated before the member had left is not accepted", async () => {
-  const secret = await secretAfter(depart(FORMER), rotate(SECOND_SECRET));
+  const secret = await secretAfter(depart(FORMER), rotate(SECOND_SECRET, { unknownTo: [] }));
 
   assertNotEquals(secret.accepted, secret.stored);
   assertEquals(secret.isExposed, false);
@@ -112,12 +116,14 @@ Deno.test("the first of two rotations for one removal sets the secret", async ()
 });
 
 Deno.test("the secret is exposed while a replacement is unfinished", async () => {
+  // The later announcement overrides the earlier. The successor needs the secret until it has joined.
   const secret = await secretAfter(depart(FORMER), depart(FORMER, "replacement"));
 
   assertEquals(secret, { stored: FIRST_SECRET, accepted: FIRST_SECRET, isExposed: true });
 });
 
 Deno.test("a secret that an operator has supplied is exposed after a removal", async () => {
+  // A secret without the prefix "pgraft_secret_" is the operator's, and stays valid until the operator rotates it.
   const secret = await secretAfter(rotate("supplied"), depart(FORMER));
 
   assertEquals(secret, { stored: "supplied", accepted: "supplied", isExposed: true });

@@ -5,9 +5,12 @@
  * An epoch is the tenure of one primary. The cluster's phase is "open" while that primary serves, and "sealing" while a
  * failover fences it off. An incarnation identifies a data directory. A witness is a member without PostgreSQL.
  *
+ * The recovery of a site follows rule R48 in docs/internals/rules.md: it runs on the site's member with the newest Raft
+ * log, and promotes the one with the most WAL.
+ *
  * @module
  */
-import { assert, assertEquals, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import {
   applyCommand,
   type ClusterPhase,
@@ -28,6 +31,7 @@ import {
 import type { RecoveryReport } from "../recovery_report.ts";
 import type { SiteFacts } from "../site_recovery.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** Three database nodes. Node 1 is the primary in epoch 1, and needs one synchronous standby. */
@@ -41,7 +45,9 @@ function stateIn(phase: ClusterPhase): ClusterState {
     phase,
     systemId: "7",
     members: new Map(members.map((member) => [member.id, member])),
+    // The record of node 1's promotion.
     grants: [{ epoch: 1, winner: primary, timeline: 2, parent: 0, startLsn: 0, promoted: true, proof: "standbys" }],
+    // A commit on node 1 needs one of the two standbys.
     rules: [{ number: 1, epoch: 1, primary, standbys, required: 1 }],
     lastRule: 1,
   };
@@ -74,21 +80,46 @@ Deno.test("whyNotRecover() allows a recovery if the cluster has no PostgreSQL", 
   assertEquals(whyNotRecover(recoveryFacts({ state: EMPTY_STATE })), null);
 });
 
-const REFUSED_RECOVERIES: Record<string, Partial<RecoveryFacts>> = {
-  "another node is reachable": { peerPortOpen: [3] },
-  "the node is already the only member": { members: recoveryFacts().members.filter(({ id }) => id === 2) },
-  "the node has no data directory": { state: withNode2({ incarnation: null }) },
-  // Node 4 is not among the database nodes.
-  "the node is a witness": { id: 4 },
-  "the node was being removed": { state: withNode2({ leaving: true }) },
-  "there is no database yet": { state: stateIn({ kind: "unformed" }) },
-};
+const REFUSED_RECOVERIES = [
+  {
+    situation: "another node is reachable",
+    facts: recoveryFacts({ peerPortOpen: [3] }),
+    reason: "still reachable: node 3",
+  },
+  {
+    situation: "the node is already the only member",
+    facts: recoveryFacts({ members: recoveryFacts().members.filter(({ id }) => id === 2) }),
+    reason: "node 2 is already the only node",
+  },
+  {
+    situation: "the node has no data directory",
+    facts: recoveryFacts({ state: withNode2({ incarnation: null }) }),
+    reason: "node 2 has no usable data directory",
+  },
+  {
+    situation: "the node is a witness",
+    // Node 4 is not among the database nodes.
+    facts: recoveryFacts({ id: 4 }),
+    reason: "node 4 has no usable data directory",
+  },
+  {
+    situation: "the node was being removed",
+    facts: recoveryFacts({ state: withNode2({ leaving: true }) }),
+    reason: "its data may be outdated",
+  },
+  {
+    situation: "there is no database yet",
+    facts: recoveryFacts({ state: stateIn({ kind: "unformed" }) }),
+    reason: "must be bootstrapped again",
+  },
+];
 
-for (const [situation, change] of Object.entries(REFUSED_RECOVERIES)) {
+for (const { situation, facts, reason } of REFUSED_RECOVERIES) {
   Deno.test(`whyNotRecover() refuses a recovery if ${situation}`, async (t) => {
-    const refusal = whyNotRecover(recoveryFacts(change));
+    const refusal = whyNotRecover(facts);
 
     assert(refusal !== null);
+    assertStringIncludes(refusal, reason);
     await assertWording(t, refusal);
   });
 }
@@ -120,16 +151,20 @@ Deno.test("findMemberIds() reads digits as an ID, even if they are also a name",
 Deno.test("findMemberIds() lists the nodes if a name is unknown", async (t) => {
   const error = assertThrows(() => findIds(["db4"]), Error);
 
+  assertStringIncludes(error.message, "The nodes are 3, db2, db3");
   await assertWording(t, error.message);
 });
 
 Deno.test("describeRecovery() explains the possible data loss on a standby and on a primary", async (t) => {
-  await assertWording(t, {
-    standby: describeRecovery(recoveryFacts()),
-    primary: describeRecovery(recoveryFacts({ id: 1 })),
-  });
+  const standby = describeRecovery(recoveryFacts({ id: 2 }));
+  const primary = describeRecovery(recoveryFacts({ id: 1 }));
+
+  assertStringIncludes(standby.join(), "Acknowledged commits may be missing on this node");
+  assertStringIncludes(primary.join(), "this node has all acknowledged commits");
+  await assertWording(t, { standby, primary });
 });
 
+/** An arbitrary time. */
 const RECOVERED_AT_MS = 5;
 
 /** The state after the commands of a recovery, each of which must be accepted. */
@@ -160,6 +195,7 @@ for (const [situation, state] of Object.entries(LAST_STATES)) {
     Deno.test(`a recovery lets the ${role} take over alone after ${situation}`, () => {
       const recovered = recover(recoveryFacts({ id, state }));
 
+      // A forced failover to the survivor has begun, and nothing bars its promotion or makes its commits wait.
       const forced = { kind: "forced", target: id } as const;
       assertEquals(recovered.phase, { kind: "sealing", epoch: 2, attempt: forced, catchUp: null });
       assertEquals(recovered.members.get(id)?.maintenance, false);
@@ -194,62 +230,129 @@ function siteFacts(
   });
 }
 
-Deno.test("whyNotRecover() allows a site recovery on the first of the survivors with the best log (R48)", () => {
+Deno.test("whyNotRecover() allows a site recovery on the first of the survivors with the best log", () => {
   assertEquals(whyNotRecover(siteFacts()), null);
 });
 
-Deno.test("whyNotRecover() allows a site recovery although a node of the lost site has a longer log (R48)", () => {
+Deno.test("whyNotRecover() allows a site recovery although a node of the lost site has a longer log", () => {
   assertEquals(whyNotRecover(siteFacts({ 1: { lastIndex: 99 } })), null);
 });
 
-Deno.test("whyNotRecover() allows a site recovery by two of the site's three nodes (R48)", () => {
+Deno.test("whyNotRecover() allows a site recovery by two of the site's three nodes", () => {
   assertEquals(whyNotRecover(siteFacts({}, { siteMembers: [2, 3, 4] })), null);
 });
 
-const REFUSED_SITE_RECOVERIES: Record<string, RecoveryFacts> = {
+const REFUSED_SITE_RECOVERIES = [
   // Another survivor must run it.
-  "a survivor with a lower ID has the same log": { ...siteFacts(), id: 3 },
-  "another survivor has a longer log": siteFacts({ 3: { lastIndex: REPORT.lastIndex + 1 } }),
-  "another survivor has a shorter log of a higher term": siteFacts({ 3: { lastTerm: 3, lastIndex: 40 } }),
-  "only another survivor has data": siteFacts({ 2: { walEnd: null } }),
+  {
+    situation: "a survivor with a lower ID has the same log",
+    facts: { ...siteFacts(), id: 3 },
+    reason: "Run the command on node 2",
+  },
+  {
+    situation: "another survivor has a longer log",
+    facts: siteFacts({ 3: { lastIndex: REPORT.lastIndex + 1 } }),
+    reason: "Run the command on node 3",
+  },
+  {
+    situation: "another survivor has a shorter log of a higher term",
+    facts: siteFacts({ 3: { lastTerm: REPORT.lastTerm + 1, lastIndex: REPORT.lastIndex - 10 } }),
+    reason: "Run the command on node 3",
+  },
+  {
+    situation: "only another survivor has data",
+    facts: siteFacts({ 2: { walEnd: null } }),
+    reason: "Run the command on node 3",
+  },
 
   // The cluster might continue elsewhere.
-  "there is a Raft leader": siteFacts({ 3: { isLeader: true } }),
-  "the primary may be running": siteFacts({ 1: { isOpenPrimary: true } }),
-  "a quorum of voters is reachable": siteFacts({ 4: {}, 5: {} }),
-  "the PostgreSQL port of a lost node is open": siteFacts({}, { postgresPortOpen: [1] }),
-  "the peer port of a lost node is open": { ...siteFacts(), peerPortOpen: [4] },
-  "a node of a third site is running": siteFacts({}, { siteMembers: [2], survivorIds: [2] }),
+  {
+    situation: "there is a Raft leader",
+    facts: siteFacts({ 3: { isLeader: true } }),
+    reason: "node 3 is the Raft leader",
+  },
+  {
+    situation: "the primary may be running",
+    facts: siteFacts({ 1: { isOpenPrimary: true } }),
+    reason: "node 1 may still be accepting writes",
+  },
+  {
+    situation: "a quorum of voters is reachable",
+    facts: siteFacts({ 4: {}, 5: {} }),
+    reason: "A quorum of voting nodes is reachable (node 4, node 5)",
+  },
+  {
+    situation: "the PostgreSQL port of a lost node is open",
+    facts: siteFacts({}, { postgresPortOpen: [1] }),
+    reason: "port is still open on node 1",
+  },
+  {
+    situation: "the peer port of a lost node is open",
+    facts: { ...siteFacts(), peerPortOpen: [4] },
+    reason: "port is still open on node 4",
+  },
+  {
+    situation: "a node of a third site is running",
+    facts: siteFacts({}, { siteMembers: [2], survivorIds: [2] }),
+    reason: "node 3 is still running and could be recovered separately",
+  },
 
   // The site is unfit, or was described wrongly.
-  "a survivor is unreachable": siteFacts({ 3: UNREACHABLE }),
-  "a reachable node is declared lost": siteFacts({}, { survivorIds: [2] }),
-  "only half of the site survives": siteFacts({ 3: UNREACHABLE }, { survivorIds: [2], postgresPortOpen: [] }),
-  "the site has no nodes": siteFacts({}, { siteMembers: [], survivorIds: [] }),
-  "the site has all nodes": siteFacts({}, { siteMembers: [1, 2, 3, 4, 5] }),
-  "the site has no data": siteFacts({ 2: { walEnd: null }, 3: { walEnd: null } }),
-};
+  {
+    situation: "a survivor is unreachable",
+    facts: siteFacts({ 3: UNREACHABLE }),
+    reason: "No response from node 3",
+  },
+  {
+    situation: "a reachable node is declared lost",
+    facts: siteFacts({}, { survivorIds: [2] }),
+    reason: "node 3 is still reachable. Remove it from --lost",
+  },
+  {
+    situation: "only half of the site survives",
+    facts: siteFacts({ 3: UNREACHABLE }, { survivorIds: [2], postgresPortOpen: [] }),
+    reason: "requires more than half of its nodes",
+  },
+  {
+    situation: "the site has no nodes",
+    facts: siteFacts({}, { siteMembers: [], survivorIds: [] }),
+    reason: "node 2 is not a surviving node of site b",
+  },
+  {
+    situation: "the site has all nodes",
+    facts: siteFacts({}, { siteMembers: [1, 2, 3, 4, 5] }),
+    reason: "All nodes are already in site b",
+  },
+  {
+    situation: "the site has no data",
+    facts: siteFacts({ 2: { walEnd: null }, 3: { walEnd: null } }),
+    reason: "No node in site b has a usable data directory",
+  },
+];
 
-for (const [situation, facts] of Object.entries(REFUSED_SITE_RECOVERIES)) {
-  Deno.test(`whyNotRecover() refuses a site recovery if ${situation} (R48)`, async (t) => {
+for (const { situation, facts, reason } of REFUSED_SITE_RECOVERIES) {
+  Deno.test(`whyNotRecover() refuses a site recovery if ${situation}`, async (t) => {
     const refusal = whyNotRecover(facts);
 
     assert(refusal !== null);
+    assertStringIncludes(refusal, reason);
     await assertWording(t, refusal);
   });
 }
 
 const NODE_3_AHEAD = siteFacts({ 3: { walEnd: { ...REPORT.walEnd, lsn: REPORT.walEnd.lsn + 1 } } });
 
-Deno.test("a site recovery begins with a forced failover to the node with the most WAL (R48)", () => {
+Deno.test("a site recovery begins with a forced failover to the node with the most WAL", () => {
   const [failover] = recoveryCommands(NODE_3_AHEAD, RECOVERED_AT_MS);
 
   assert(failover?.type === "attempt");
+  // `awaitsTarget` keeps node 2 from promoting itself before it has heard from node 3.
   assertEquals(failover.attempt, { kind: "forced", target: 3, awaitsTarget: true });
 });
 
-Deno.test("a site recovery removes only the lost database node (R48)", () => {
+Deno.test("a site recovery removes only the lost database node", () => {
   const [_failover, ...removals] = recoveryCommands(NODE_3_AHEAD, RECOVERED_AT_MS);
 
+  // Nodes 4 and 5 are lost too, but they are witnesses.
   assertEquals(removals, [{ type: "leave", id: 1 }]);
 });
