@@ -7,7 +7,7 @@
  *
  * @module
  */
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
@@ -25,11 +25,14 @@ import {
   type ScheduledJob,
 } from "./schedule.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
+/** No filter by node, role or pending settings. The primary switches over first, instead of restarting in place. */
 const RESTART_ALL: RestartAction = { kind: "restart", nodes: null, role: null, pending: false, inPlace: false };
 const SWITCHOVER: JobAction = { kind: "switchover", target: 2, from: 1 };
 const MINUTE_MS = 60_000;
+/** Arbitrary, but so early that `nowMs` in minutes is also how late the job is. */
 const DUE_AT_MS = 5;
 
 /** A job that is due, but has not started. */
@@ -60,11 +63,13 @@ function view({ state = openState(), nowMs = DUE_AT_MS, node2, node2Config, node
   return { state, nodes: [], nowMs, observations, warmingOf: (id) => id === 3 ? node3Warming ?? null : null };
 }
 
+/** A standby that has loaded 47 % of the hot pages. */
 const WARMING: WarmingJson = { state: "loading", share: 0.47, error: null };
 
 /** The state while node 2 has task 1, which is to restart. */
 const RESTART_REQUESTED = applyAccepted(openState(), { type: "task", id: 2, kind: "restart", inPlace: false, atMs: 0 });
 
+/** The state after node 2 has carried out task 1, or has refused it. */
 function afterTask1({ done }: { done: boolean }): ClusterState {
   return applyAccepted(RESTART_REQUESTED, { type: "fulfil", id: 2, number: 1, outcome: { done, why: "" } });
 }
@@ -78,9 +83,10 @@ function progressOf(step: JobStep): Partial<JobProgress> {
   return step.progress;
 }
 
-/** Asserts that a step fails the job in the recorded words. */
-async function assertFails(t: Deno.TestContext, step: JobStep): Promise<void> {
+/** Asserts that a step fails the job for this reason. */
+async function assertFails(t: Deno.TestContext, step: JobStep, reason: string): Promise<void> {
   assertEquals(progressOf(step).state, "failed");
+  assertStringIncludes(progressOf(step).text ?? "", reason);
   await assertWording(t, step);
 }
 
@@ -91,25 +97,25 @@ function assertRestartsNode(step: JobStep, id: number): void {
 Deno.test("a job fails instead of starting an hour late", async (t) => {
   const step = nextJobStep(job(RESTART_ALL), view({ nowMs: 60 * MINUTE_MS }));
 
-  await assertFails(t, step);
+  await assertFails(t, step, "Timed out after waiting 10 minutes");
 });
 
 Deno.test("a job fails instead of continuing an hour late", async (t) => {
   const step = nextJobStep(runningRestart({ queue: [2] }), view({ nowMs: 60 * MINUTE_MS }));
 
-  await assertFails(t, step);
+  await assertFails(t, step, "Timed out after waiting 10 minutes");
 });
 
 Deno.test("a job does not start during a pause", async (t) => {
   const step = nextJobStep(job(SWITCHOVER), view({ state: openState({ paused: true }) }));
 
-  await assertFails(t, step);
+  await assertFails(t, step, "paused at the scheduled time");
 });
 
 Deno.test("a job fails if failover is paused meanwhile", async (t) => {
   const step = nextJobStep(runningRestart({ queue: [2] }), view({ state: openState({ paused: true }) }));
 
-  await assertFails(t, step);
+  await assertFails(t, step, "paused while the job was running");
 });
 
 Deno.test("a job waits for a primary", () => {
@@ -164,13 +170,14 @@ Deno.test("a rolling restart begins the next node's turn after a restart", () =>
   const step = nextJobStep(runningRestart({ queue: [2, 3] }), view({ state: NODE_2_RESTARTED }));
 
   assertEquals(progressOf(step).queue, [3]);
+  // Only a task after node 2's task 1 will count as node 3's restart.
   assertEquals(progressOf(step).afterTask, 1);
 });
 
 Deno.test("a rolling restart fails if a node refuses to restart", async (t) => {
   const step = nextJobStep(runningRestart({ queue: [2, 3] }), view({ state: NODE_2_REFUSED }));
 
-  await assertFails(t, step);
+  await assertFails(t, step, "node 2 rejected the restart");
 });
 
 Deno.test("a rolling restart fails if a node cannot apply its settings", () => {
@@ -254,6 +261,7 @@ Deno.test("the primary restarts if warming takes more than five minutes", () => 
 });
 
 Deno.test("the wait for warming does not count towards the ten minutes that a job may be late", () => {
+  // 14 minutes are more than those 10, but less than 10 plus the 5 for warming.
   const step = nextJobStep(runningRestart({ queue: [1] }), view({ node3Warming: WARMING, nowMs: 14 * MINUTE_MS }));
 
   assertRestartsNode(step, 1);
@@ -266,9 +274,10 @@ Deno.test("a switchover job switches over in the epoch in which it started", () 
 });
 
 Deno.test("a switchover job does not switch over again in a later epoch", async (t) => {
+  // The job began in epoch 0. The cluster is now in epoch 1, whose primary is not the job's target.
   const step = nextJobStep(job(SWITCHOVER, { state: "running", epoch: 0 }), view());
 
-  await assertFails(t, step);
+  await assertFails(t, step, "The target was not promoted");
 });
 
 Deno.test("membersToRestart() selects the members that meet all conditions", () => {

@@ -1,3 +1,6 @@
+// `idleNode()` builds a node that opens no port, and `runOn()` gives it a fake Raft server. `applyTo()` changes its
+// replicated state directly. Tags are a node's options for failover, such as nofailover.
+
 import { assertEquals, assertRejects } from "@std/assert";
 import type { RaftServer } from "../../raft/mod.ts";
 import { applyTo, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
@@ -22,6 +25,7 @@ const REGISTER_NODE_1 = {
 function raftThatRecoversTooLate(caller: AbortController): { raft: Partial<RaftServer>; proposed: unknown[] } {
   const proposed: unknown[] = [];
   const raft: Partial<RaftServer> = {
+    // setTags() reads the state before it proposes. The caller gives up during that read.
     read: (query) => {
       caller.abort();
       return Promise.resolve(query());

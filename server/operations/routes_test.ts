@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import {
   type ApiTestNode,
   type ApiTestResponse,
@@ -13,6 +13,7 @@ import {
 } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 function assertRefused(response: ApiTestResponse, status: number, code: string): void {
@@ -35,6 +36,7 @@ Deno.test("GET /v1/explain reports a cluster without a database as uninitialized
     const { status, body } = await ask("GET", "/v1/explain");
 
     const [explanation] = body.explanations as TestJson[];
+    assertStringIncludes(String(explanation?.text), "to run initdb");
     await assertWording(t, explanation?.text);
     assertEquals(status, 200);
     assertEquals(body, {
@@ -102,6 +104,7 @@ Deno.test("POST /v1/switchover is refused without a primary", (t) =>
       const response = await ask("POST", "/v1/switchover", body);
 
       assertRefused(response, 409, "conflict");
+      assertStringIncludes(String(response.body.detail), "no primary is accepting connections");
       await assertWording(t, response.body.detail);
     }
   }));
@@ -112,6 +115,7 @@ Deno.test("POST /v1/failover is refused without a database, even if data loss is
       const response = await ask("POST", "/v1/failover", body);
 
       assertRefused(response, 409, "conflict");
+      assertStringIncludes(String(response.body.detail), "The database is not initialized yet");
       await assertWording(t, response.body.detail);
     }
     const history = await ask("GET", "/v1/failover/history");
@@ -123,28 +127,30 @@ Deno.test("PUT /v1/nodes/:id/tags returns 404 for a witness", (t) =>
     const response = await ask("PUT", "/v1/nodes/1/tags", { nofailover: true });
 
     assertRefused(response, 404, "not_found");
+    assertStringIncludes(String(response.body.detail), "node1 is not a database node");
     await assertWording(t, response.body.detail);
   }));
 
 Deno.test("a malformed request gets 400, with the name of the invalid field", () =>
   withNode(async ({ ask }) => {
-    const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
-      ["POST", "/v1/switchover", { target: "2" }, /^target: /],
-      ["POST", "/v1/switchover", { target: 0 }, /^target: /],
-      ["POST", "/v1/switchover", { to: 2 }, /to/],
-      ["POST", "/v1/failover", { allow_data_loss: "yes" }, /^allow_data_loss: /],
-      ["POST", "/v1/failover", { force: true }, /force/],
-      ["POST", "/v1/pause", { paused: true }, /paused/],
-      ["POST", "/v1/resume", { now: true }, /now/],
-      ["PUT", "/v1/synchronous-mode", {}, /^mode: /],
-      ["PUT", "/v1/synchronous-mode", { mode: "on" }, /^mode: /],
-      ["PUT", "/v1/nodes/x/tags", {}, /^id: /],
-      ["PUT", "/v1/nodes/1/tags", { nosync: 1 }, /^nosync: /],
-      ["PUT", "/v1/nodes/1/tags", { nosinc: true }, /nosinc/],
-      ["PUT", "/v1/nodes/1/tags", { failover_priority: 1001 }, /^failover_priority: /],
+    const cases = [
+      { method: "POST", path: "/v1/switchover", body: { target: "2" }, detail: /^target: / },
+      { method: "POST", path: "/v1/switchover", body: { target: 0 }, detail: /^target: / },
+      { method: "POST", path: "/v1/switchover", body: { to: 2 }, detail: /to/ },
+      { method: "POST", path: "/v1/failover", body: { allow_data_loss: "yes" }, detail: /^allow_data_loss: / },
+      { method: "POST", path: "/v1/failover", body: { force: true }, detail: /force/ },
+      { method: "POST", path: "/v1/pause", body: { paused: true }, detail: /paused/ },
+      { method: "POST", path: "/v1/resume", body: { now: true }, detail: /now/ },
+      { method: "PUT", path: "/v1/synchronous-mode", body: {}, detail: /^mode: / },
+      { method: "PUT", path: "/v1/synchronous-mode", body: { mode: "on" }, detail: /^mode: / },
+      { method: "PUT", path: "/v1/nodes/x/tags", body: {}, detail: /^id: / },
+      { method: "PUT", path: "/v1/nodes/1/tags", body: { nosync: 1 }, detail: /^nosync: / },
+      { method: "PUT", path: "/v1/nodes/1/tags", body: { nosinc: true }, detail: /nosinc/ },
+      // The highest priority is 1000.
+      { method: "PUT", path: "/v1/nodes/1/tags", body: { failover_priority: 1001 }, detail: /^failover_priority: / },
     ];
 
-    for (const [method, path, body, detail] of cases) {
+    for (const { method, path, body, detail } of cases) {
       const response = await ask(method, path, body);
 
       assertRefused(response, 400, "bad_request");
@@ -169,6 +175,7 @@ Deno.test("GET /v1/restart says that the only node cannot restart without losing
     const response = await ask("GET", "/v1/restart");
 
     assertRefused(response, 409, "conflict");
+    assertStringIncludes(String(response.body.detail), "only 0 of 1 voting nodes would remain");
     await assertWording(t, response.body.detail);
   }));
 

@@ -19,12 +19,13 @@ function add({ atMs }: { atMs: number | null }): ScheduleCommand {
   };
 }
 
+/** Like every update, it applies only if the job is still at the given revision. A new job has revision 0. */
 const START_JOB_1: ScheduleCommand = { type: "update", id: 1, revision: 0, progress: { state: "running" } };
 const CANCEL_JOB_1: ScheduleCommand = { type: "cancel", id: 1, atMs: 0 };
 const ADD_IMMEDIATE_JOB = add({ atMs: null });
 
 const CONFLICTS = [
-  { name: "a job that has started cannot be cancelled", first: START_JOB_1, second: CANCEL_JOB_1 },
+  { name: "a switchover that has started cannot be cancelled", first: START_JOB_1, second: CANCEL_JOB_1 },
   { name: "a job that was cancelled cannot start", first: CANCEL_JOB_1, second: START_JOB_1 },
   { name: "a job cannot start twice", first: START_JOB_1, second: START_JOB_1 },
   { name: "an immediate job cannot be added while a job runs", first: START_JOB_1, second: ADD_IMMEDIATE_JOB },
@@ -34,7 +35,8 @@ const CONFLICTS = [
 for (const { name, first, second } of CONFLICTS) {
   Deno.test(name, () => {
     const machine = new NodeMachine(STATE_PARTS);
-    assertEquals(apply(machine, add({ atMs: 5 })), "done");
+    const addJob1 = add({ atMs: 5 });
+    assertEquals(apply(machine, addJob1), "done");
     assertEquals(apply(machine, first), "done");
 
     const result = apply(machine, second);
@@ -43,7 +45,10 @@ for (const { name, first, second } of CONFLICTS) {
   });
 }
 
-/** A schedule that was offered job 1, then 48 jobs that were cancelled at once, and then 50 more. */
+/**
+ * A schedule that was offered more than its 20 jobs of each kind: job 1, then 48 jobs that were cancelled at once, and
+ * then 50 more. Each has its own start time, because two jobs may not share one.
+ */
 function overfilledSchedule(): NodeMachine {
   const machine = new NodeMachine(STATE_PARTS);
   apply(machine, add({ atMs: 1 }));
