@@ -6,6 +6,7 @@ import type { RaftTuning } from "../../../raft/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
 import { EffectiveSettings } from "./applied_settings.ts";
 
+/** It differs from the default, with which Raft is created. So the first `apply()` always retunes Raft. */
 const OWN_BATCH_SIZE = 50;
 
 /** A node's effective settings, with a record of each log level and Raft tuning that they apply. */
@@ -43,6 +44,7 @@ Deno.test("Raft is retuned when a shared Raft setting is set or removed", async 
 Deno.test("Raft is not retuned when another setting changes", async () => {
   const { settings, tunings } = await createSettings();
   applyShared(settings, SLOW_ELECTIONS);
+  assertEquals(tunings.length, 1);
 
   applyShared(settings, { ...SLOW_ELECTIONS, "log.level": "debug" });
 
@@ -56,6 +58,7 @@ Deno.test("retuning Raft keeps the node's own settings", async () => {
   applyShared(settings, SLOW_ELECTIONS);
   applyShared(settings, {});
 
+  // `maxAppendEntries` is Raft's name for raft.batch_size.
   assertEquals(tunings.map((tuning) => tuning.maxAppendEntries), [OWN_BATCH_SIZE, OWN_BATCH_SIZE, OWN_BATCH_SIZE]);
 });
 
@@ -66,7 +69,7 @@ Deno.test("a reloaded log level applies only once the cluster sets none", async 
 
   settings.reload(await configFrom({ args: [...MINIMAL_ARGS, "--log-level=debug"] }));
   assertEquals(levels, ["error"]);
-  applyShared(settings, undefined);
 
+  applyShared(settings, undefined);
   assertEquals(levels, ["error", "debug"]);
 });

@@ -1,9 +1,10 @@
 // Tests which certificate each of a node's three listeners uses: Raft, PostgreSQL and the HTTP API.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { loadSettingTexts, type SettingTexts } from "./setting_texts.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** The certificate that pgraft generates. */
@@ -48,7 +49,7 @@ Deno.test("postgresql.auto_tls = false turns off TLS only for PostgreSQL", async
   assertEquals(certificates, { raft: GENERATED, postgresql: null, api: null });
 });
 
-Deno.test("PostgreSQL uses an operator's certificate for Raft too", async () => {
+Deno.test("PostgreSQL shares the certificate that an operator has given to Raft", async () => {
   const certificates = await certificatesWith({ "raft.tls_cert": "/c", "raft.tls_key": "/k", "raft.tls_ca": "/a" });
 
   assertEquals(certificates, { raft: "/c", postgresql: "/c", api: null });
@@ -58,5 +59,7 @@ Deno.test("api.auto_tls is rejected if there is no certificate to use", async (t
   const loaded = await loadSettingTexts({ ...NODE, "raft.auto_tls": "false", "api.auto_tls": "true" });
 
   assert(!loaded.ok);
-  await assertWording(t, loaded.errors[0]?.message);
+  const message = loaded.errors[0]?.message ?? "";
+  assertStringIncludes(message, "api.auto_tls is true, but [raft] has no certificate");
+  await assertWording(t, message);
 });

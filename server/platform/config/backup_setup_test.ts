@@ -21,6 +21,7 @@ Deno.test("a node keeps its own backup settings if none are shared", () => {
 });
 
 Deno.test("a shared repository overrides the node's own, but a shared key file does not", () => {
+  // The path of a secret is never shared.
   const { backup } = withSharedSettings(OWN, { "backup.repository": "/set", "backup.key_file": "/other" });
 
   assertEquals(backup.repository, "/set");
@@ -37,6 +38,7 @@ Deno.test("an empty shared repository unsets the node's own", () => {
 });
 
 Deno.test("an invalid shared repository is ignored", () => {
+  // A repository must be a path, an S3 bucket or an rclone remote, never a command.
   const { backup } = withSharedSettings(OWN, { "backup.repository": "exec:/bin/put" });
 
   assertEquals(backup.repository, "/own");

@@ -6,8 +6,10 @@ import { settingsHelp } from "./help.ts";
 import { formatCheckReport } from "./check_report.ts";
 import { KNOWN_SETTINGS } from "./setting_names.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
+/** The report cites the file's lines by number: superuser is on line 4, work_mem on 6, password_encryption on 9. */
 const SOURCES = {
   files: {
     [TEST_FILE]: [
@@ -55,6 +57,9 @@ Deno.test("formatCheckReport() explains the values that are derived, hidden or i
 
   const derivedName = lines.filter((line) => line.startsWith("name = node1 "));
   const commentsOnFile = lines.filter((line) => line.startsWith(";") && line.includes("FILE:"));
+  assertEquals(derivedName, ["name = node1 ; default, from node.id"]);
+  assertStringIncludes(commentsOnFile.join(), "primary_conninfo is set (value hidden)");
+  assertStringIncludes(commentsOnFile.join(), "odd.cluster_size has no effect");
   await assertWording(t, [...derivedName, ...commentsOnFile]);
 });
 
@@ -69,13 +74,22 @@ Deno.test("formatCheckReport() does not count a warning as an error", async (t) 
   // --daemonize has no effect, which causes a warning.
   const result = await loadFrom({ args: [...MINIMAL_ARGS, "--log-level=loud", "--daemonize"] });
 
-  await assertWording(t, formatCheckReport(result));
+  const report = formatCheckReport(result);
+
+  assertStringIncludes(report, "warning: --daemonize");
+  assertStringIncludes(report, "1 error in the configuration");
+  await assertWording(t, report);
 });
 
 Deno.test("formatCheckReport() lists every error", async (t) => {
   const result = await loadFrom({ args: [...MINIMAL_ARGS, "--log-level=loud", "--log-format=x"] });
 
-  await assertWording(t, formatCheckReport(result));
+  const report = formatCheckReport(result);
+
+  assertStringIncludes(report, 'error: --log-level: Invalid value "loud"');
+  assertStringIncludes(report, 'error: --log-format: Invalid value "x"');
+  assertStringIncludes(report, "2 errors in the configuration");
+  await assertWording(t, report);
 });
 
 Deno.test("settingsHelp() describes every setting", () => {
@@ -93,5 +107,6 @@ Deno.test("settingsHelp() lays out a setting under its section's header", async 
   const [firstLogSetting] = settingsHelp().match(/^\[log\]\n[^]*?PGRAFT_LOG_LEVEL$/m) ?? [];
 
   assert(firstLogSetting);
+  assertStringIncludes(firstLogSetting, "[log]\n  --log-level debug|info|warning|error|fatal\n");
   await assertWording(t, firstLogSetting);
 });

@@ -1,7 +1,8 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { parseIni, quoteIniValue } from "./ini.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** For each rule of the syntax: what is written after the equals sign, and the value that is read. */
@@ -91,27 +92,29 @@ Deno.test("parseIni() rejects a repeated key, also in a section that is opened a
 
   assertEquals(file.entries.map(({ value }) => value), ["1", "2"]);
   assertEquals(file.errors.map(({ line }) => line), [6]);
+  assertStringIncludes(file.errors[0]?.message ?? "", "k in [a] is already set on line 2");
   await assertWording(t, file.errors);
 });
 
 Deno.test("parseIni() reports a malformed line, and continues with the next", async (t) => {
-  const lines = [
-    "no equals",
-    "[open",
-    "[]",
-    "[a] b",
-    "= 1",
-    "two words = 1",
-    'k = "open',
-    "k = a 'open ; b",
-    'k = "C:\\new"',
+  const cases = [
+    { line: "no equals", says: "Syntax error" },
+    { line: "[open", says: "Invalid section header" },
+    { line: "[]", says: "Invalid section header" },
+    { line: "[a] b", says: "Invalid section header" },
+    { line: "= 1", says: "Invalid key" },
+    { line: "two words = 1", says: "Invalid key" },
+    { line: 'k = "open', says: "Missing closing quote" },
+    { line: "k = a 'open ; b", says: "Missing closing quote" },
+    { line: 'k = "C:\\new"', says: "valid escapes" },
   ];
   const messages: Record<string, readonly string[]> = {};
 
-  for (const line of lines) {
+  for (const { line, says } of cases) {
     const file = parseIni(`[s]\n${line}\nlast = 1`);
 
     assertEquals(file.errors.map((error) => error.line), [2], line);
+    assertStringIncludes(file.errors[0]?.message ?? "", says);
     assertEquals(file.entries.at(-1)?.key, "last", line);
     messages[line] = file.errors.map(({ message }) => message);
   }

@@ -1,7 +1,9 @@
 // Tests how a valid configuration is assembled from flags, environment variables, a file and defaults. All files are in
 // memory, and `TEST_FILE` is the default one. `MINIMAL_ARGS` configure node 1 as the only member of its cluster.
+// `loadFrom()` calls loadConfiguration(). `configFrom()` returns only its configuration, and `problemsFrom()` only its
+// errors and warnings.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { formatHostPort } from "../../../base/mod.ts";
 import {
   configFrom,
@@ -15,6 +17,7 @@ import { wordingOf } from "../../../tests/wording/mod.ts";
 import { loadConfiguration } from "./load.ts";
 import { formatOrigin } from "./sources.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const DEFAULT_SECRET_FILE = "/etc/pgraft/secret";
@@ -60,6 +63,7 @@ Deno.test("loadConfiguration() records where each value comes from", async () =>
   const result = await loadFrom({ files: { [TEST_FILE]: SAMPLE } });
 
   assert(result.ok);
+  // `SAMPLE` begins with an empty line.
   assertEquals(result.sources.get("node.id"), { kind: "file", path: TEST_FILE, line: 3 });
   assertEquals(result.sources.get("api.advertise"), { kind: "default", from: "api.listen" });
 });
@@ -79,51 +83,56 @@ async function logLevelFrom(sources: TestSources): Promise<{ level: string; orig
 }
 
 Deno.test("a setting that no source has takes its default", async () => {
-  const winner = await logLevelFrom({});
+  const logLevel = await logLevelFrom({});
 
-  assertEquals(winner, { level: "info", origin: "default" });
+  assertEquals(logLevel, { level: "info", origin: "default" });
 });
 
 Deno.test("the file overrides a default", async () => {
-  const winner = await logLevelFrom({ files: DEBUG_IN_FILE });
+  const logLevel = await logLevelFrom({ files: DEBUG_IN_FILE });
 
-  assertEquals(winner, { level: "debug", origin: `${TEST_FILE}:2` });
+  assertEquals(logLevel, { level: "debug", origin: `${TEST_FILE}:2` });
 });
 
 Deno.test("a variable overrides the file", async () => {
-  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, env: WARNING_IN_ENV });
+  const logLevel = await logLevelFrom({ files: DEBUG_IN_FILE, env: WARNING_IN_ENV });
 
-  assertEquals(winner, { level: "warning", origin: "env PGRAFT_LOG_LEVEL" });
+  assertEquals(logLevel, { level: "warning", origin: "env PGRAFT_LOG_LEVEL" });
 });
 
 Deno.test("an empty variable does not override the file", async () => {
-  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, env: { PGRAFT_LOG_LEVEL: "" } });
+  const logLevel = await logLevelFrom({ files: DEBUG_IN_FILE, env: { PGRAFT_LOG_LEVEL: "" } });
 
-  assertEquals(winner, { level: "debug", origin: `${TEST_FILE}:2` });
+  assertEquals(logLevel, { level: "debug", origin: `${TEST_FILE}:2` });
 });
 
 Deno.test("a flag overrides a variable", async () => {
-  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, env: WARNING_IN_ENV, args: ["--log-level", "error"] });
+  const logLevel = await logLevelFrom({ files: DEBUG_IN_FILE, env: WARNING_IN_ENV, args: ["--log-level", "error"] });
 
-  assertEquals(winner, { level: "error", origin: "--log-level" });
+  assertEquals(logLevel, { level: "error", origin: "--log-level" });
 });
 
 Deno.test("--set overrides a variable", async () => {
-  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, env: WARNING_IN_ENV, args: ["--set", "log.level=fatal"] });
+  const logLevel = await logLevelFrom({
+    files: DEBUG_IN_FILE,
+    env: WARNING_IN_ENV,
+    args: ["--set", "log.level=fatal"],
+  });
 
-  assertEquals(winner, { level: "fatal", origin: "--set log.level" });
+  assertEquals(logLevel, { level: "fatal", origin: "--set log.level" });
 });
 
 Deno.test("a short flag counts as its long form", async () => {
-  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, args: ["-l", "error"] });
+  const logLevel = await logLevelFrom({ files: DEBUG_IN_FILE, args: ["-l", "error"] });
 
-  assertEquals(winner, { level: "error", origin: "--log-level" });
+  assertEquals(logLevel, { level: "error", origin: "--log-level" });
 });
 
 Deno.test("a legacy flag with a numeric level overrides the file", async () => {
-  const winner = await logLevelFrom({ files: DEBUG_IN_FILE, args: ["--raft-log-level=3"] });
+  // The levels 0 to 3 are debug, info, warning and error.
+  const logLevel = await logLevelFrom({ files: DEBUG_IN_FILE, args: ["--raft-log-level=3"] });
 
-  assertEquals(winner, { level: "error", origin: "--raft-log-level" });
+  assertEquals(logLevel, { level: "error", origin: "--raft-log-level" });
 });
 
 Deno.test("an invalid value is ignored if a flag overrides it", async () => {
@@ -178,6 +187,7 @@ Deno.test("--config overrides PGRAFT_CONFIG", async () => {
 Deno.test("the default file may be missing", async () => {
   const { node } = await configFrom(minimal({ files: {} }));
 
+  // The default name is made from the node's ID.
   assertEquals(node.name, "node1");
 });
 
@@ -217,6 +227,7 @@ async function derivedFrom(args: string[]): Promise<Record<string, string>> {
   };
 }
 
+// By default, the API listens on loopback, and PostgreSQL advertises Raft's host with port 5432.
 const DEFAULTS = { api: "127.0.0.1:8008", dataDir: "/var/lib/pgraft/pg" };
 const OF_INITIAL_MEMBER = { ...DEFAULTS, raft: "b:7401", postgresql: "b:5432" };
 const OF_JOINING_NODE = { ...DEFAULTS, raft: "10.0.0.2:7400", postgresql: "10.0.0.2:5432" };
@@ -319,6 +330,7 @@ Deno.test("the settings of a legacy file are mapped to their current names", asy
   assertEquals(node.id, 2);
   assertEquals(node.dataDir, "/old/raft");
   assertEquals(cluster.name, "old_cluster");
+  // Peers without IDs are numbered by position.
   assertEquals(cluster.members.map(({ id }) => id), [1, 2]);
   assertEquals(cluster.failoverTimeoutMs, 30_000);
   assertEquals(formatHostPort(raft.listen), "[::1]:7500");
@@ -328,12 +340,14 @@ Deno.test("the settings of a legacy file are mapped to their current names", asy
   assertEquals(formatHostPort(postgresql.listen), "0.0.0.0:5433");
   assertEquals(postgresql.dataDir, "/old/pg");
   assertEquals([...postgresql.parameters], [["max_wal_senders", "10"], ["wal_level", "replica"]]);
-  assertEquals(log.level, "info");
+  assertEquals(log.level, "info"); // The synonym of "notice".
 });
 
 Deno.test("the settings of a legacy file that have no effect cause warnings", async (t) => {
   const { warnings } = await problemsFrom({ files: { [TEST_FILE]: LEGACY_FILE } });
 
+  assertStringIncludes(warnings.join(), "postgresql_shmem_key has no effect");
+  assertStringIncludes(warnings.join(), "cluster.replica_ports has no effect");
   await assertWording(t, warnings);
 });
 
@@ -377,6 +391,7 @@ Deno.test("--set keeps the trailing space of a PostgreSQL parameter", async () =
 Deno.test("the router listens on PostgreSQL's host by default", async () => {
   const { router } = await configFrom(minimal({ args: ["--postgresql-listen=127.0.0.1:23301"] }));
 
+  // The ports are the router's defaults, whatever PostgreSQL's port is.
   assertEquals(router.readWrite, { host: "127.0.0.1", port: 7432 });
   assertEquals(router.readOnly, { host: "127.0.0.1", port: 7433 });
 });
@@ -404,6 +419,7 @@ Deno.test("postgresql.managed = false disables the router", async () => {
 Deno.test("postgresql.managed = false causes a warning about the settings that it disables", async (t) => {
   const { warnings } = await problemsFrom(minimal({ files: UNMANAGED_FILE }));
 
+  assertStringIncludes(warnings.join(), `ignored: postgresql.listen (${TEST_FILE}:3), postgresql.hba.a`);
   await assertWording(t, warnings);
 });
 

@@ -1,10 +1,12 @@
-import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import { messageOf } from "../../../base/mod.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { readConfigFileIfExists, readPasswordFile, readSecretFile } from "./secret_file.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
+/** A secret needs at least 16 characters. */
 const SHORTEST_SECRET = "0123456789abcdef";
 const MAX_SECRET_BYTES = 4096;
 
@@ -51,21 +53,26 @@ Deno.test("readSecretFile() accepts a read-only file", async () => {
 });
 
 const INVALID_SECRET_FILES = [
-  { flaw: "is one byte too large", content: "x".repeat(MAX_SECRET_BYTES + 1) },
-  { flaw: "is empty", content: "" },
-  { flaw: "has only white space", content: " \n " },
-  { flaw: "is one character too short once it is trimmed", content: "0123456789abcde \n\n" },
-  { flaw: "its group can read", mode: 0o640 },
-  { flaw: "its group can write", mode: 0o620 },
-  { flaw: "others can read", mode: 0o604 },
+  { flaw: "is one byte too large", content: "x".repeat(MAX_SECRET_BYTES + 1), says: "larger than 4096 bytes" },
+  { flaw: "is empty", content: "", says: "is empty" },
+  { flaw: "has only white space", content: " \n ", says: "is empty" },
+  {
+    flaw: "is one character too short once it is trimmed",
+    content: "0123456789abcde \n\n",
+    says: "shorter than 16 characters",
+  },
+  { flaw: "its group can read", mode: 0o640, says: "has mode 640" },
+  { flaw: "its group can write", mode: 0o620, says: "has mode 620" },
+  { flaw: "others can read", mode: 0o604, says: "has mode 604" },
 ];
 
-for (const { flaw, content = SHORTEST_SECRET, mode = 0o600 } of INVALID_SECRET_FILES) {
+for (const { flaw, content = SHORTEST_SECRET, mode = 0o600, says } of INVALID_SECRET_FILES) {
   Deno.test(`readSecretFile() rejects a file that ${flaw}`, { ignore: Deno.build.os === "windows" }, async (t) => {
     await using file = await tempFile(content, { mode });
 
     const message = await rejectionOf(readSecretFile, file.path);
 
+    assertStringIncludes(message, says);
     await assertWording(t, message);
   });
 }
@@ -75,6 +82,7 @@ Deno.test("readSecretFile() rejects a directory", async (t) => {
 
   const message = await rejectionOf(readSecretFile, directory.path);
 
+  assertStringIncludes(message, "is not a regular file");
   await assertWording(t, message);
 });
 
@@ -113,17 +121,18 @@ Deno.test("readPasswordFile() removes only the line ending", async () => {
 });
 
 const INVALID_PASSWORD_FILES = [
-  { flaw: "has only an empty line", content: "\n" },
-  { flaw: "has two lines", content: "a\nb\n" },
-  { flaw: "others can read", content: "pw", mode: 0o644 },
+  { flaw: "has only an empty line", content: "\n", says: "is empty" },
+  { flaw: "has two lines", content: "a\nb\n", says: "has more than one line" },
+  { flaw: "others can read", content: "pw", mode: 0o644, says: "has mode 644" },
 ];
 
-for (const { flaw, content, mode = 0o600 } of INVALID_PASSWORD_FILES) {
+for (const { flaw, content, mode = 0o600, says } of INVALID_PASSWORD_FILES) {
   Deno.test(`readPasswordFile() rejects a file that ${flaw}`, async (t) => {
     await using file = await tempFile(content, { mode });
 
     const message = await rejectionOf(readPasswordFile, file.path);
 
+    assertStringIncludes(message, says);
     await assertWording(t, message);
   });
 }

@@ -18,6 +18,7 @@ function targetOf(key: string, { section = "" } = {}): string {
   return target.setting.name + part;
 }
 
+/** The same as `targetOf()`, for the name that nameOfVariable() gives an environment variable. */
 function targetOfVariable(variable: string): string {
   const name = nameOfVariable(variable);
   return name ? targetOf(name) : "unknown";
@@ -45,7 +46,7 @@ Deno.test("every default is valid and in canonical form", () => {
 
 Deno.test("every setting's help is one line without a final period", () => {
   for (const { name, definition } of KNOWN_SETTINGS) {
-    assertGreater(definition.help.length, 10, name);
+    assertGreater(definition.help.length, 10, `${name} needs more than a placeholder`);
     assertNotMatch(definition.help, /\n|\.$/, name);
   }
 });
@@ -155,6 +156,7 @@ Deno.test("suggestSettingName() corrects a typo", () => {
 });
 
 Deno.test("suggestSettingName() corrects a wrong or missing section", () => {
+  // If several sections have the key, the one with the most similar name wins.
   assertEquals(suggestSettingName("router.listen"), "raft.listen");
   assertEquals(suggestSettingName("raft.data_dir"), "node.data_dir");
   assertEquals(suggestSettingName("members"), "cluster.members");

@@ -1,6 +1,6 @@
 // Tests the types of settings. A type parses a text into a value, and formats that value in a canonical form.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../../../tests/wording/mod.ts";
 import { INITDB_OPTIONS_TYPE } from "./postgresql.ts";
 import {
@@ -20,6 +20,7 @@ import {
   USER_TYPE,
 } from "./value_types.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** Asserts that each key parses, that it is formatted as its value, and that this canonical form means the same. */
@@ -38,12 +39,6 @@ function assertRejectsAll(type: SettingType<unknown>, texts: string[]): void {
 
 const POSITIVE_INTEGER = integerType({ min: 1, max: 1000 });
 const NEGATIVE_INTEGER = integerType({ min: -20, max: 0 });
-const LEVEL = enumSettingType(["info", "warning"], { warn: "warning" });
-const SIZE = byteSizeType({ min: 1024, max: 1024 * 1024 });
-// The bounds are in milliseconds. The second argument is the unit of a bare number.
-const MILLISECONDS = durationType({ min: 100, max: 60_000 }, "ms");
-const SECONDS = durationType({ min: 1000, max: 60_000 }, "s");
-const OPTIONAL_PATH = optionalType(PATH_TYPE, "none");
 
 Deno.test("an integer type accepts the numbers in its range", () => {
   assertNormalizes(POSITIVE_INTEGER, { "1": "1", "1000": "1000", "007": "7" });
@@ -80,6 +75,8 @@ Deno.test("the boolean type rejects other words and abbreviations", () => {
   assertRejectsAll(BOOLEAN_TYPE, ["", "maybe", "2", "tru"]);
 });
 
+const LEVEL = enumSettingType(["info", "warning"], { warn: "warning" });
+
 Deno.test("an enum type accepts its words and their synonyms in any case", () => {
   assertNormalizes(LEVEL, { info: "info", INFO: "info", warn: "warning" });
 });
@@ -88,6 +85,8 @@ Deno.test("an enum type rejects abbreviations and the names of object properties
   assertRejectsAll(LEVEL, ["", "inf", "toString"]);
 });
 
+const SIZE = byteSizeType({ min: 1024, max: 1024 * 1024 });
+
 Deno.test("a size is formatted in the largest unit that is exact", () => {
   assertNormalizes(SIZE, { "1kB": "1kB", "1024": "1kB", "1MB": "1MB", "1025": "1025" });
 });
@@ -95,6 +94,10 @@ Deno.test("a size is formatted in the largest unit that is exact", () => {
 Deno.test("a size must be within its range, in a known unit", () => {
   assertRejectsAll(SIZE, ["1023", "1048577", "", "1EB"]);
 });
+
+// The bounds are in milliseconds. The second argument is the unit of a bare number.
+const MILLISECONDS = durationType({ min: 100, max: 60_000 }, "ms");
+const SECONDS = durationType({ min: 1000, max: 60_000 }, "s");
 
 Deno.test("a duration is formatted in the largest unit that is exact", () => {
   assertNormalizes(MILLISECONDS, { "100": "100ms", "1s": "1s", "1min": "1min" });
@@ -124,6 +127,7 @@ Deno.test("a user may have spaces and letters beyond ASCII", () => {
 });
 
 Deno.test("a user must be one line of 1 to 63 bytes", () => {
+  // Each "ä" takes two bytes.
   assertRejectsAll(USER_TYPE, ["", "a\nb", "ä".repeat(32)]);
 });
 
@@ -138,6 +142,8 @@ Deno.test("a path must be absolute", () => {
 Deno.test("a path must not have control characters", () => {
   assertRejectsAll(PATH_TYPE, ["/a\u0000b", "/a\nb"]);
 });
+
+const OPTIONAL_PATH = optionalType(PATH_TYPE, "none");
 
 Deno.test("an optional type accepts the empty text besides the values of its type", () => {
   assertNormalizes(OPTIONAL_PATH, { "": "", "/a": "/a" });
@@ -179,10 +185,17 @@ Deno.test("members must not share an ID or an address", () => {
 });
 
 Deno.test("the members type names the invalid member", async (t) => {
-  for (const text of ["1@a:1, 2@", "1@a:1, 1@b:1", "1@a:1, 2@a:1"]) {
+  const cases = [
+    { text: "1@a:1, 2@", says: '"2@" is not a valid member' },
+    { text: "1@a:1, 1@b:1", says: "id 1 is listed twice" },
+    { text: "1@a:1, 2@a:1", says: "a:1 is listed twice" },
+  ];
+
+  for (const { text, says } of cases) {
     const result = MEMBERS_TYPE.parse(text);
 
     assert(!result.ok, text);
+    assertStringIncludes(result.reason ?? "", says);
     await assertWording(t, { [text]: result.reason });
   }
 });
