@@ -97,6 +97,7 @@ Deno.test("a token anywhere else in Basic authentication is unauthorized", () =>
 });
 
 Deno.test("a browser cannot operate with Basic authentication, which it would repeat for any page", () => {
+  // Origin and Sec-Fetch-Site are the headers that give a browser away.
   assertEquals(verdictOf("operate", { ...basic(":operate"), origin: "null" }), "forbidden");
   assertEquals(verdictOf("operate", { ...basic(":operate"), "sec-fetch-site": "none" }), "forbidden");
 });

@@ -1,5 +1,6 @@
 // Tests the audit log of API calls. A call is of the kind "control" if it changes the cluster, and "data" if it changes
-// a key of the key-value store. The audit mode is "off", "control" or "all".
+// a key of the key-value store. The audit mode is "off", "control" or "all". The caller "nobody" is one that has not
+// authenticated.
 
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -7,6 +8,7 @@ import { type AuditedCall, type AuditMode, AuditTrail } from "./audit.ts";
 import { summarizeRequest } from "./audit_summary.ts";
 import { configureLogging } from "../observe/logging.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const CALL: AuditedCall = {
@@ -20,44 +22,18 @@ const CALL: AuditedCall = {
   requestId: "c0ffee",
 };
 
-/** Records `calls`, each after its `tookMs`, and returns the log's lines without their timestamps. */
-async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promise<string[]> {
-  const written: Uint8Array[] = [];
-  const logging = configureLogging({
-    // The level must not matter: a caller with the permission to operate can change it.
-    level: "error",
-    format: "text",
-    node: { id: 1, name: "node1" },
-    output: {
-      write: (bytes: Uint8Array) => {
-        written.push(bytes.slice());
-        return Promise.resolve(bytes.length);
-      },
-      writeSync: (bytes: Uint8Array) => bytes.length,
-    },
-  });
-
-  let nowMs = 0;
-  const audit = new AuditTrail(mode, () => nowMs);
-  for (const call of calls) {
-    nowMs += call.tookMs ?? 0;
-    audit.record({ ...CALL, ...call });
-  }
-  await logging.dispose();
-
-  const text = written.map((chunk) => new TextDecoder().decode(chunk)).join("");
-  return text.split("\n").filter((line) => line !== "").map((line) =>
-    line.slice(line.indexOf(" ") + 1).replace(/ +/g, " ")
-  );
-}
-
-// How each call differs from `CALL`.
+// How each call differs from `CALL`. `linesOf()` takes an audit mode and such calls, and returns what is logged.
 const CLUSTER_CHANGE = {};
 const KEY_CHANGE = { kind: "data" } as const;
 const DENIED = { caller: "nobody", outcome: "forbidden" } as const;
 
 Deno.test("a mutating call is logged as one line with its caller, address, route and outcome", async (t) => {
-  await assertWording(t, await linesOf("control", CLUSTER_CHANGE));
+  const lines = await linesOf("control", CLUSTER_CHANGE);
+
+  assertEquals(lines.length, 1);
+  assertStringIncludes(lines.join(), 'caller="token token_file" from=10.0.0.9 call="POST /v1/switchover"');
+  assertStringIncludes(lines.join(), "outcome=done");
+  await assertWording(t, lines);
 });
 
 Deno.test("audit = control logs a change of the cluster", async () => {
@@ -115,6 +91,7 @@ Deno.test("the first line of the next second counts the calls that were throttle
 Deno.test("the long path of an unauthenticated call is cut", async () => {
   const lines = await linesOf("control", ...FLOOD, { ...ANONYMOUS_CALL, tookMs: 1000 });
 
+  // The call is cut from over 10,000 characters to 200. The other fields take less than 300.
   assertEquals(lines.filter((line) => line.length > 500), []);
 });
 
@@ -148,3 +125,37 @@ Deno.test("summarizeRequest() accepts a request that is already parsed", () => {
 Deno.test("summarizeRequest() cuts a value after 100 characters", () => {
   assertEquals(summarizeRequest(`{"mode":"${"x".repeat(1000)}"}`), `mode=${"x".repeat(100)}`);
 });
+
+/**
+ * Records `calls` in an `AuditTrail`, and returns the log's lines without their timestamps. The clock advances only by
+ * the `tookMs` that a call sets itself.
+ */
+async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promise<string[]> {
+  const written: Uint8Array[] = [];
+  const logging = configureLogging({
+    // The level must not matter: a caller with the permission to operate can change it.
+    level: "error",
+    format: "text",
+    node: { id: 1, name: "node1" },
+    output: {
+      write: (bytes: Uint8Array) => {
+        written.push(bytes.slice());
+        return Promise.resolve(bytes.length);
+      },
+      writeSync: (bytes: Uint8Array) => bytes.length,
+    },
+  });
+
+  let nowMs = 0;
+  const audit = new AuditTrail(mode, () => nowMs);
+  for (const call of calls) {
+    nowMs += call.tookMs ?? 0;
+    audit.record({ ...CALL, ...call });
+  }
+  await logging.dispose();
+
+  const text = written.map((chunk) => new TextDecoder().decode(chunk)).join("");
+  return text.split("\n").filter((line) => line !== "").map((line) =>
+    line.slice(line.indexOf(" ") + 1).replace(/ +/g, " ")
+  );
+}

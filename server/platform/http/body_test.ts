@@ -7,8 +7,8 @@ import { parseJsonObject } from "./route.ts";
 const TIMEOUT_MS = 30_000;
 const LIMIT_BYTES = 5;
 
-/** Calls readBodyText() with a limit of five bytes, and cleans up its timer. */
-async function read(request: Request, { timeoutMs = TIMEOUT_MS } = {}): Promise<string> {
+/** Calls readBodyText() with a limit of `LIMIT_BYTES`, and cleans up its timer. */
+async function readWithLimit(request: Request, { timeoutMs = TIMEOUT_MS } = {}): Promise<string> {
   const deadlines = new Deadlines(systemClock(), timeoutMs);
   try {
     return await readBodyText(request, LIMIT_BYTES, deadlines);
@@ -59,13 +59,13 @@ for (const { framing, sized } of [{ framing: "with a length", sized: true }, { f
     // Five bytes in UTF-8.
     const { request } = requestOf("büß", { sized });
 
-    assertEquals(await read(request), "büß");
+    assertEquals(await readWithLimit(request), "büß");
   });
 
   Deno.test(`readBodyText() refuses a body ${framing} over its limit`, async () => {
     const { request } = requestOf("x".repeat(LIMIT_BYTES + 1), { sized });
 
-    const error = await assertRejects(() => read(request), Problem);
+    const error = await assertRejects(() => readWithLimit(request), Problem);
 
     assertEquals(error.code, "too_large");
     assertEquals(error.status, 413);
@@ -74,7 +74,7 @@ for (const { framing, sized } of [{ framing: "with a length", sized: true }, { f
   Deno.test(`readBodyText() times out on a stalled body ${framing}`, async () => {
     using stalled = stalledRequest({ sized });
 
-    const error = await assertRejects(() => read(stalled.request, { timeoutMs: 1 }), Problem);
+    const error = await assertRejects(() => readWithLimit(stalled.request, { timeoutMs: 1 }), Problem);
 
     assertEquals(error.code, "request_timeout");
     assertEquals(error.status, 408);
@@ -84,13 +84,13 @@ for (const { framing, sized } of [{ framing: "with a length", sized: true }, { f
 Deno.test("readBodyText() stops reading at its limit", async () => {
   const { request, wasCancelled } = requestOf("x".repeat(1000), { sized: false });
 
-  await assertRejects(() => read(request), Problem);
+  await assertRejects(() => readWithLimit(request), Problem);
 
   assert(wasCancelled());
 });
 
 Deno.test("readBodyText() treats a missing body as empty", async () => {
-  assertEquals(await read(new Request("http://a/")), "");
+  assertEquals(await readWithLimit(new Request("http://a/")), "");
 });
 
 Deno.test("parseJsonObject() parses an object", () => {

@@ -17,7 +17,7 @@ const TIMEOUT_MS = 50;
 /** A call with `TIMEOUT_MS` left, on a clock that only `pass()` advances. */
 function createCall(): { deadline: CallDeadline; pass(ms: number): void; disconnect(): void } {
   const caller = new AbortController();
-  let nowMs = 100;
+  let nowMs = 100; // Arbitrary.
   return {
     deadline: createCallDeadline({
       nowMs: () => nowMs,
@@ -50,6 +50,7 @@ Deno.test("requireTimeLeft() throws once the deadline has passed", () => {
   call.pass(TIMEOUT_MS);
 
   const error = assertThrows(() => requireTimeLeft(call.deadline), Problem);
+  // The API uses this code for a change that was not made, and so is safe to retry.
   assertEquals(error.code, "no_quorum");
 });
 
@@ -85,7 +86,7 @@ Deno.test("clientTimeoutOf() reads the header as milliseconds", () => {
   assertEquals(clientTimeoutOf(requestWithTimeout("4750")), 4750);
 });
 
-Deno.test("clientTimeoutOf() rejects anything but a plain whole number in its range", () => {
+Deno.test("clientTimeoutOf() rejects anything but a plain whole number of up to nine digits", () => {
   for (const value of ["", "-1", "1.5", "5s", "1e3", "9999999999"]) {
     assertThrows(() => clientTimeoutOf(requestWithTimeout(value)), Problem, "an integer");
   }

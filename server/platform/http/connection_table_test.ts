@@ -3,6 +3,7 @@
 import { assertEquals } from "@std/assert";
 import { CONNECTION_BYTES, ConnectionTable, HTTP_LISTENER_LIMITS, type HttpConnection } from "./connection_table.ts";
 
+/** Half of the connections may be unauthenticated. The time limits are arbitrary, but distinct. */
 const LIMITS = { maxConnections: 16, firstRequestMs: 10, stallMs: 30, unauthenticatedMs: 50, idleMs: 60 };
 
 interface Fixture {
@@ -40,6 +41,7 @@ Deno.test("one address gets at most three quarters of the unauthenticated slots"
 
   connectUnauthenticated("a1", "a2", "a3", "a4", "a5", "a6", "a7");
 
+  // Three quarters of the 8 slots are 6, so the seventh connection displaces the oldest.
   assertEquals(closed, ["a1"]);
   assertEquals(table.stats().connections, 6);
 });
@@ -49,6 +51,7 @@ Deno.test("the address with the most unauthenticated clients loses its oldest", 
 
   connectUnauthenticated("b1", "a1", "a2", "a3", "c1", "d1", "e1", "f1", "g1");
 
+  // Nine connections compete for 8 slots. b1 is the oldest of all, but address a has the most.
   assertEquals(closed, ["a1"]);
   assertEquals(table.stats().connections, 8);
 });
@@ -59,6 +62,7 @@ Deno.test("a flood evicts no authenticated client", () => {
 
   connectUnauthenticated("a1", "a2", "a3", "a4", "a5", "a6", "a7");
 
+  // Both authenticated connections remain, besides the 6 unauthenticated ones that one address may have.
   assertEquals(closed, ["a1"]);
   assertEquals(table.stats().connections, 8);
 });
@@ -69,6 +73,7 @@ Deno.test("a flood from many addresses spares the new connection of an address t
 
   connectUnauthenticated("a2", "b1", "c1", "d1", "e1", "f1", "g1", "h1", "i1");
 
+  // Nine connections compete for 8 slots, and a2 is the oldest. It stays, as does the authenticated a1.
   assertEquals(closed, ["b1"]);
   assertEquals(table.stats().connections, 9);
 });
@@ -94,6 +99,7 @@ Deno.test("unread responses take up the slots of unauthenticated clients", () =>
   table.hold(heavier, 4 * CONNECTION_BYTES);
   table.hold(lighter, 3 * CONNECTION_BYTES);
 
+  // With its own slot, b1 takes 5 and a1 takes 4, which is one more than the 8 that there are.
   assertEquals(closed, ["b1"]);
 });
 
@@ -106,10 +112,11 @@ Deno.test("a response that has been read frees its slots", () => {
   table.hold(first, -4 * CONNECTION_BYTES);
   table.hold(second, 4 * CONNECTION_BYTES);
 
+  // They take 1 + 5 of the 8 slots. Without the release, it would be 5 + 5.
   assertEquals(closed, []);
 });
 
-/** Asserts that the table's only connection stays open for `limitMs`, and no longer. */
+/** Asserts that a check of the time limits closes nothing at `limitMs`, and one connection just after it. */
 function assertClosedAfter(table: ConnectionTable, closed: string[], limitMs: number): void {
   table.closeExpired(limitMs);
   assertEquals(closed, []);
@@ -153,7 +160,8 @@ Deno.test("an authenticated connection stays open during a request of any length
   const { table, closed, connect } = createTable();
   table.trust(connect("a", { active: 1 }));
 
-  table.closeExpired(1000);
+  const longAfterEveryLimitMs = 1000;
+  table.closeExpired(longAfterEveryLimitMs);
 
   assertEquals(closed, []);
 });
@@ -187,6 +195,7 @@ Deno.test("a throttled address is admitted again a second later", () => {
 Deno.test("an address that leaves large TLS responses unread is throttled sooner", () => {
   const { table, connect } = createTable();
 
+  // With its unread response, each connection counts as two.
   for (let n = 0; n < HANDSHAKE_BURST / 2; n++) {
     const connection = connect("a", { isCostly: true });
     table.hold(connection, CONNECTION_BYTES);
@@ -199,6 +208,7 @@ Deno.test("an address that leaves large TLS responses unread is throttled sooner
 Deno.test("an address that exceeds the input limit over TLS is throttled after eight connections", () => {
   const { table, connect } = createTable();
 
+  // Each is charged for its input: 2 MiB are about 26 times `CONNECTION_BYTES`, and 8 * 26 exceeds `HANDSHAKE_BURST`.
   for (let n = 0; n < 8; n++) {
     table.countInput(connect("a", { isCostly: true }), HTTP_LISTENER_LIMITS.unauthenticatedInputBytes + 1);
   }

@@ -65,7 +65,7 @@ Deno.test("a streamed response arrives chunk by chunk", () => {
   return withHttpListener(DEFAULT_LIMITS, () => new Response(body), async (listener) => {
     using conn = await connect(listener);
     await writeAll(conn, GET);
-    await readSome(conn);
+    await readSome(conn); // The header.
 
     send("one");
     assertEquals(await readSome(conn), "one");
@@ -82,7 +82,7 @@ Deno.test("a streamed response is cancelled when the client disconnects", () => 
   return withHttpListener(DEFAULT_LIMITS, () => new Response(body), async (listener) => {
     const conn = await connect(listener);
     await writeAll(conn, GET);
-    await readSome(conn);
+    await readSome(conn); // The header.
 
     conn.close();
 

@@ -1,6 +1,7 @@
 // Floods the API port and the peer port with input that never becomes a valid request. The server must disconnect the
 // client by the amount of input alone. The API speaks HTTP/1, and the peer port, on which nodes call each other,
-// HTTP/2. A "sweep" is the listener's check of its time limits, once a second.
+// HTTP/2. A "sweep" is the listener's check of its time limits, once a second. `openApi()` and `openPeerPort()`, at the
+// end of the file, start listeners whose clocks stand still, so that no time limit can close a connection.
 import { assertEquals, assertGreater, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
@@ -26,7 +27,7 @@ const post = (path: string, headers: string): string => `POST ${path} HTTP/1.1\r
 const CHUNKED = post("/", "transfer-encoding: chunked");
 const ENDLESS_LENGTH = "content-length: 9999999999";
 
-/** Encodes an HTTP/2 frame of the connection itself. */
+/** Encodes an HTTP/2 frame of the connection itself: 3 bytes of length, the type, no flags, and stream 0. */
 const frame = (type: number, body: string): string => `\0\0${String.fromCharCode(body.length, type)}\0\0\0\0\0${body}`;
 const FRAME_TYPE = { settings: 4, ping: 6, unknown: 0xee };
 const HTTP2_PREFACE = `PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n${frame(FRAME_TYPE.settings, "")}`;
@@ -36,59 +37,6 @@ const CERTIFICATE: TlsSource = await withCertificates(async (directory) => {
   const material = { cert: await Deno.readTextFile(files.cert), key: await Deno.readTextFile(files.key), ca: null };
   return { current: () => material, onChange: () => () => {}, requiresClientCertificate: false };
 });
-
-/** A listener whose clock only the test advances, so that no time limit can close a connection. */
-interface Port extends AsyncDisposable {
-  readonly port: number;
-  readonly clock: ManualClock;
-  stats(): HttpListenerStats | null;
-  /** How many requests have reached the handler. */
-  requests(): number;
-}
-
-/** Any Authorization header authenticates. /wait never responds, and /large returns `LARGE_RESPONSE`. */
-async function openApi({ hasTls }: { hasTls: boolean }): Promise<Port> {
-  let requests = 0;
-  const clock = manualClock();
-  const listener = await listenHttp1({
-    where: { host: HOST, port: 0 },
-    limits: HTTP_LISTENER_LIMITS,
-    clock,
-    tls: hasTls ? { source: CERTIFICATE, redirects: true, onFailure: () => {} } : null,
-    handler: ({ url, headers }, { trust }) => {
-      requests += 1;
-      if (headers.has("authorization")) trust("token a");
-      if (url.endsWith("/wait")) return new Promise(() => {});
-      const text = url.endsWith("/large") ? LARGE_RESPONSE : "hello";
-      return new Response(text, { headers: { "content-length": `${text.length}` } });
-    },
-  });
-  return {
-    port: listener.address.port,
-    clock,
-    stats: () => listener.stats(),
-    requests: () => requests,
-    [Symbol.asyncDispose]: () => Promise.resolve(listener.close()),
-  };
-}
-
-async function openPeerPort({ hasTls }: { hasTls: boolean }): Promise<Port> {
-  let stats = (): HttpListenerStats | null => null;
-  const clock = manualClock();
-  const listener = await createPeerDialer({
-    clock,
-    tls: hasTls ? CERTIFICATE as TlsStore : null,
-    onTlsFailure: () => {},
-    onListening: (read) => stats = read,
-  }).listen({ host: HOST, port: 0 }, () => Promise.resolve(new Response(null, { status: 204 })));
-  return {
-    port: listener.address.port,
-    clock,
-    stats: () => stats(),
-    requests: () => 0,
-    [Symbol.asyncDispose]: () => listener.close(),
-  };
-}
 
 /** A client that reads nothing. */
 class HostileClient implements Disposable {
@@ -202,6 +150,7 @@ Deno.test("an unauthenticated client with unread responses cannot keep sending a
 
   await attacker.leaveResponsesUnread(api);
   await writeAll(attacker.conn, attacker.tls.closeNotify());
+
   await attacker.assertCutOff(() => new Uint8Array(WRITE_BYTES));
 });
 
@@ -224,6 +173,7 @@ const ENDLESS_HELLO = { start: "\x16\x03\x01\x00\x04\x01\x00\xff\x00", record: "
 for (const [name, open] of [["the API", openApi], ["the peer port", openPeerPort]] as const) {
   Deno.test(`a client that sends ${name} an endless ClientHello is disconnected before a sweep`, async () => {
     await using port = await open({ hasTls: true });
+    // The client writes its TLS records by hand.
     using attacker = await HostileClient.connect(port, { hasTls: false });
 
     // The listener sets a timer when a handshake begins.
@@ -232,9 +182,10 @@ for (const [name, open] of [["the API", openApi], ["the peer port", openPeerPort
     // If the records came in the same read, Deno would fail the handshake.
     await waitFor("the handshake has begun", () => port.clock.timers() > timers);
 
-    const records = attacker.encode(ENDLESS_HELLO.record.repeat(WRITE_BYTES / ENDLESS_HELLO.record.length + 1));
+    const recordsPerWrite = Math.ceil(WRITE_BYTES / ENDLESS_HELLO.record.length);
+    const records = attacker.encode(ENDLESS_HELLO.record.repeat(recordsPerWrite));
     await attacker.assertCutOff(() => {
-      // The whole flood takes less than the second between two sweeps.
+      // At 1 ms for each write, the 768 writes of a whole flood take less than the second between two sweeps.
       port.clock.pass(1);
       return records;
     });
@@ -276,6 +227,7 @@ const SMALL_INPUT_LIMIT = { unauthenticatedInputBytes: 16 << 10 };
 /** Sends enough valid requests to reach `SMALL_INPUT_LIMIT`, and counts the responses that ask to reconnect. */
 async function countReconnects(url: string, init: RequestInit & { client: Deno.HttpClient }): Promise<number> {
   let reconnects = 0;
+  // Each request counts as 1 KiB besides its bytes, so 40 of them are more than twice the limit.
   for (let n = 0; n < 40; n++) {
     const response = await fetch(url, init);
     assertEquals(await response.text(), "hello");
@@ -316,4 +268,57 @@ for (const { flaw, request, statusLine } of REFUSED_REQUESTS) {
       assertMatch(response, statusLine);
       assertNotMatch(response, /hello/);
     }));
+}
+
+/** A listener whose clock only the test advances. */
+interface Port extends AsyncDisposable {
+  readonly port: number;
+  readonly clock: ManualClock;
+  stats(): HttpListenerStats | null;
+  /** How many requests have reached the handler. */
+  requests(): number;
+}
+
+/** Any Authorization header authenticates. /wait never responds, and /large returns `LARGE_RESPONSE`. */
+async function openApi({ hasTls }: { hasTls: boolean }): Promise<Port> {
+  let requests = 0;
+  const clock = manualClock();
+  const listener = await listenHttp1({
+    where: { host: HOST, port: 0 },
+    limits: HTTP_LISTENER_LIMITS,
+    clock,
+    tls: hasTls ? { source: CERTIFICATE, redirects: true, onFailure: () => {} } : null,
+    handler: ({ url, headers }, { trust }) => {
+      requests += 1;
+      if (headers.has("authorization")) trust("token a");
+      if (url.endsWith("/wait")) return new Promise(() => {});
+      const text = url.endsWith("/large") ? LARGE_RESPONSE : "hello";
+      return new Response(text, { headers: { "content-length": `${text.length}` } });
+    },
+  });
+  return {
+    port: listener.address.port,
+    clock,
+    stats: () => listener.stats(),
+    requests: () => requests,
+    [Symbol.asyncDispose]: () => Promise.resolve(listener.close()),
+  };
+}
+
+async function openPeerPort({ hasTls }: { hasTls: boolean }): Promise<Port> {
+  let stats = (): HttpListenerStats | null => null;
+  const clock = manualClock();
+  const listener = await createPeerDialer({
+    clock,
+    tls: hasTls ? CERTIFICATE as TlsStore : null,
+    onTlsFailure: () => {},
+    onListening: (read) => stats = read,
+  }).listen({ host: HOST, port: 0 }, () => Promise.resolve(new Response(null, { status: 204 })));
+  return {
+    port: listener.address.port,
+    clock,
+    stats: () => stats(),
+    requests: () => 0,
+    [Symbol.asyncDispose]: () => listener.close(),
+  };
 }

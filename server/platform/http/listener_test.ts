@@ -25,35 +25,6 @@ async function receivedText(url: string, client: Deno.HttpClient): Promise<strin
   return await (await fetch(url, { client })).text();
 }
 
-/** An endless response body that counts the bytes read from it. */
-interface EndlessBody {
-  answer(): Response;
-  sentBytes(): number;
-  isCancelled(): boolean;
-}
-
-function createEndlessBody(): EndlessBody {
-  const chunk = new Uint8Array(65_536);
-  let sentBytes = 0;
-  let isCancelled = false;
-  return {
-    answer: () =>
-      new Response(
-        new ReadableStream({
-          pull(controller): void {
-            sentBytes += chunk.length;
-            controller.enqueue(chunk);
-          },
-          cancel(): void {
-            isCancelled = true;
-          },
-        }),
-      ),
-    sentBytes: () => sentBytes,
-    isCancelled: () => isCancelled,
-  };
-}
-
 const hello = (): Response => new Response("hello");
 
 const BODY_FRAMINGS = {
@@ -128,6 +99,7 @@ Deno.test("a client that pipelines without reading is disconnected", () => {
   return withHttpListener(DEFAULT_LIMITS, neverRespond, async (listener) => {
     using conn = await connect(listener);
 
+    // A connection may have at most 4 unanswered requests.
     await writeAll(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(200));
 
     assertEquals(await readAll(conn), "");
@@ -144,7 +116,7 @@ async function assertServesNewClient(listener: Parameters<typeof connect>[0]): P
 Deno.test("a client that drips its header is disconnected after firstRequestMs, without holding up others", () => {
   const clock = manualClock();
   const firstRequestMs = 150;
-  const dripMs = 50;
+  const dripMs = firstRequestMs / 3;
 
   return withHttpListener({ firstRequestMs }, hello, async (listener) => {
     using dripping = await connect(listener);
@@ -213,23 +185,6 @@ Deno.test("a flood of idle connections does not lock out a new client", () => {
   });
 });
 
-/** The IPv4 ports on which this process listens, according to Linux's /proc. */
-async function* listeningPorts(): AsyncGenerator<number> {
-  const ownInodes = new Set<string>();
-  for await (const { name } of Deno.readDir("/proc/self/fd")) {
-    const target = await Deno.readLink(`/proc/self/fd/${name}`).catch(() => "");
-    ownInodes.add(/^socket:\[(\d+)\]$/.exec(target)?.[1] ?? "");
-  }
-  const table = await Deno.readTextFile("/proc/self/net/tcp");
-  // The columns are described in proc_net(5). The port in the local address is hexadecimal.
-  for (const line of table.split("\n").slice(1)) {
-    const [, local = "", , state, , , , , , inode = ""] = line.trim().split(/\s+/);
-    const isListening = state === "0A";
-    if (!isListening || !ownInodes.has(inode)) continue;
-    yield parseInt(local.split(":")[1] ?? "", 16);
-  }
-}
-
 Deno.test("the listener opens no port other than its own", () =>
   withHttpListener(DEFAULT_LIMITS, hello, async ({ address }) => {
     assertEquals(await Array.fromAsync(listeningPorts()), [address.port]);
@@ -267,3 +222,49 @@ Deno.test("listenHttp1() names the address if its port is in use", () =>
 
     await assertRejects(() => listenHttp1(options), Error, `Could not listen on ${HOST}:${port}`);
   }));
+
+/** An endless response body that counts the bytes read from it. */
+interface EndlessBody {
+  answer(): Response;
+  sentBytes(): number;
+  isCancelled(): boolean;
+}
+
+function createEndlessBody(): EndlessBody {
+  const chunk = new Uint8Array(65_536);
+  let sentBytes = 0;
+  let isCancelled = false;
+  return {
+    answer: () =>
+      new Response(
+        new ReadableStream({
+          pull(controller): void {
+            sentBytes += chunk.length;
+            controller.enqueue(chunk);
+          },
+          cancel(): void {
+            isCancelled = true;
+          },
+        }),
+      ),
+    sentBytes: () => sentBytes,
+    isCancelled: () => isCancelled,
+  };
+}
+
+/** The IPv4 ports on which this process listens, according to Linux's /proc. */
+async function* listeningPorts(): AsyncGenerator<number> {
+  const ownInodes = new Set<string>();
+  for await (const { name } of Deno.readDir("/proc/self/fd")) {
+    const target = await Deno.readLink(`/proc/self/fd/${name}`).catch(() => "");
+    ownInodes.add(/^socket:\[(\d+)\]$/.exec(target)?.[1] ?? "");
+  }
+  const table = await Deno.readTextFile("/proc/self/net/tcp");
+  // The columns are described in proc_net(5). The port in the local address is hexadecimal.
+  for (const line of table.split("\n").slice(1)) {
+    const [, local = "", , state, , , , , , inode = ""] = line.trim().split(/\s+/);
+    const isListening = state === "0A";
+    if (!isListening || !ownInodes.has(inode)) continue;
+    yield parseInt(local.split(":")[1] ?? "", 16);
+  }
+}

@@ -11,6 +11,21 @@ import type { JsonSchema } from "./contract.ts";
 import { jsonSchemaOf } from "./openapi.ts";
 import { isMutatingRoute } from "./route.ts";
 
+const { routes: ROUTES } = await idleNode();
+
+interface Sample {
+  /** @default {the route's path} */
+  readonly path?: string;
+  readonly body?: unknown;
+  /** The expected status. */
+  readonly status: number;
+  /** Whether the response is an endless stream, of which only the first line is read. */
+  readonly endless?: boolean;
+}
+
+/** The node that a sample adds as a Raft learner. `sendSample()` starts it, and substitutes its real address. */
+const LEARNER = { id: 2, raft_address: "127.0.0.1:8", role: "learner" };
+
 /** A request for each route that imitates Patroni, or ramd, a cluster manager that pgraft replaces. */
 const FOREIGN_ROUTE_SAMPLES = [
   ["GET /liveness", { status: 200 }],
@@ -40,21 +55,6 @@ const FOREIGN_ROUTE_SAMPLES = [
   ["POST /api/v1/cluster/remove-node", { body: { node_id: 9 }, status: 404 }],
   ["POST /api/v1/bootstrap/primary", { body: {}, status: 409 }],
 ] as const;
-
-const { routes: ROUTES } = await idleNode();
-
-interface Sample {
-  /** @default {the route's path} */
-  readonly path?: string;
-  readonly body?: unknown;
-  /** The expected status. */
-  readonly status: number;
-  /** Whether the response is an endless stream, of which only the first line is read. */
-  readonly endless?: boolean;
-}
-
-/** `sendSample()` starts this node, and substitutes its real address. */
-const LEARNER = { id: 2, raft_address: "127.0.0.1:8", role: "learner" };
 
 /** A request for every route. The order matters, because later requests depend on earlier ones. */
 const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
@@ -97,6 +97,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/kv/:key*", { path: "/v1/kv/a", status: 200 }],
   ["GET /v1/kv", { path: "/v1/kv?prefix=a&limit=1", status: 200 }],
   ["DELETE /v1/kv/:key*", { path: "/v1/kv/a?if_revision=1", status: 200 }],
+  // etcd's API takes Base64: the key is "a", and the value "1".
   ["POST /v3/kv/put", { body: { key: "YQ==", value: "MQ==" }, status: 200 }],
   ["GET /v1/watch", { path: "/v1/watch?from=1", status: 200, endless: true }],
   ["GET /v1/events", { path: "/v1/events?last=5", status: 200, endless: true }],
@@ -133,6 +134,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/backup-key", { status: 409 }],
   ["PUT /v1/backup-key/copy", { body: { key_ids: [] }, status: 409 }],
   ["GET /v1/users", { status: 409 }],
+  // These two are refused because the password verifier is not a SCRAM verifier.
   ["POST /v1/users", { body: { name: "a", verifier: "clear" }, status: 400 }],
   ["POST /v1/users/password", { body: { name: "a", verifier: "" }, status: 400 }],
   ["GET /v1/databases", { status: 409 }],
@@ -342,6 +344,8 @@ Deno.test("every route's response matches the OpenAPI document", () =>
   }));
 
 const MUTATING_ROUTES = new Set(ROUTES.filter(isMutatingRoute).map(nameOf));
+
+// A client names a change by its Idempotency-Key header, and can cancel it under that name at /v1/changes/KEY.
 
 /** The samples that succeed in writing to the Raft log, except for the cancellation itself. */
 const REPLICATED_CHANGES = SAMPLES.filter(([route, { status }]) =>

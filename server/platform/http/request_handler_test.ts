@@ -1,6 +1,6 @@
 // Tests the request handler without a socket: error responses, limits for each caller, auditing and deadlines.
 // A read is a GET, and a change is a POST. A caller is whoever has a given token; the Unix socket needs none.
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { SERVE } from "../../../tests/wording/patterns/serve.ts";
@@ -11,6 +11,7 @@ import { Problem } from "./problem.ts";
 import { RequestHandler, type RequestHandlerOptions } from "./request_handler.ts";
 import { jsonResponse, type Route } from "./route.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 type Handle = Route["handle"];
@@ -118,8 +119,9 @@ for (const [raftCode, expected] of RESPONSES_TO_RAFT_ERRORS) {
     const send = serve(failWith(new RaftError(raftCode, "The reason")));
 
     for (const request of [get(), post("{}")]) {
-      const detail = await assertProblem(await send(request), expected);
+      const response = await send(request);
 
+      const detail = await assertProblem(response, expected);
       assertEquals(detail, "The reason");
     }
   });
@@ -130,22 +132,25 @@ for (const raftCode of ["stopped", "apply_failed", "storage_failed"] as const) {
   Deno.test(`the Raft error "${raftCode}" tells a read that the node is stopping`, async () => {
     const send = serve(failWith(new RaftError(raftCode, "The reason")));
 
-    const detail = await assertProblem(await send(get()), { status: 503, code: "stopping" });
+    const response = await send(get());
 
+    const detail = await assertProblem(response, { status: 503, code: "stopping" });
     assertEquals(detail, "The reason");
   });
 
   Deno.test(`the Raft error "${raftCode}" tells a change that it may have been committed`, async () => {
     const send = serve(failWith(new RaftError(raftCode, "The reason")));
 
-    const detail = await assertProblem(await send(post("{}")), OUTCOME_UNKNOWN);
+    const response = await send(post("{}"));
 
+    const detail = await assertProblem(response, OUTCOME_UNKNOWN);
     assertEquals(detail, "The reason");
   });
 }
 
 Deno.test("an error response is an RFC 9457 problem with the request ID and the leader", async () => {
-  const send = serve(failWith(new RaftError("not_leader", "The reason", { leader: { id: 2, address: "b:1" } })));
+  const error = new RaftError("not_leader", "The reason", { leader: { id: 2, address: "b:1" } });
+  const send = serve(failWith(error), { apiOf: (id) => `api-${id}` });
 
   const response = await send(get("/a", { "x-request-id": "c0ffee" }));
 
@@ -165,8 +170,9 @@ Deno.test("an error response is an RFC 9457 problem with the request ID and the 
 Deno.test("an unexpected error is 500, with its message", async () => {
   const send = serve(failWith(new Error("A defect")));
 
-  const detail = await assertProblem(await send(get()), { status: 500, code: "internal" });
+  const response = await send(get());
 
+  const detail = await assertProblem(response, { status: 500, code: "internal" });
   assertMatch(detail, /A defect/);
 });
 
@@ -253,6 +259,7 @@ Deno.test("HEAD has the Content-Length of the GET response", async () => {
 
   const response = await send(new Request("http://a/open", { method: "HEAD" }));
 
+  // `succeed` responds with an empty JSON object and a newline.
   assertEquals(response.headers.get("content-length"), String("{}\n".length));
 });
 
@@ -346,7 +353,9 @@ Deno.test("a caller with too many concurrent requests gets 429", async (t) => {
 
   assertEquals(response.status, 429);
   assertEquals(response.headers.get("retry-after"), "1");
-  await assertWording(t, (await response.json()).detail);
+  const { detail } = await response.json();
+  assertStringIncludes(detail, `${MAX_CALLER_REQUESTS} requests from token reader are already in progress`);
+  await assertWording(t, detail);
 });
 
 Deno.test("a caller at its limit does not hold up other callers or health checks", async () => {
@@ -374,6 +383,7 @@ Deno.test("a caller that was refused is served again once its requests have ende
 });
 
 Deno.test("only as many of a caller's large reads run at once as fit its memory limit", async () => {
+  // A response is charged `RESPONSE_COPIES` times: as text, as bytes, and encrypted.
   const halfOfLimit = MAX_CALLER_BYTES / RESPONSE_COPIES / 2;
   const { send, read, release, startedReads } = serveHoldingReader({ responseBytes: halfOfLimit });
 
@@ -511,7 +521,9 @@ Deno.test("a failure after a committed step is reported as an unknown outcome", 
     return Promise.reject(new RaftError("no_quorum", "Nothing happened"));
   });
 
-  const detail = await assertProblem(await send(post("{}")), OUTCOME_UNKNOWN);
+  const response = await send(post("{}"));
 
+  const detail = await assertProblem(response, OUTCOME_UNKNOWN);
+  assertStringIncludes(detail, "Only the first step of the change was committed");
   await assertWording(t, detail);
 });
