@@ -1,7 +1,7 @@
 // A MemberCall runs a procedure on any member of the cluster, and turns a failure into a `Problem` (an API error).
 // A PeriodicMemberCall saves connections: each member broadcasts its own result, and is called only if it has not.
 // The tests run on node 1, whose only peer is node 2.
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { encodeJson } from "../../base/mod.ts";
 import type { MemberStatus } from "../../raft/mod.ts";
 import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
@@ -11,6 +11,7 @@ import { Problem } from "./http/problem.ts";
 import type { LocalNode } from "./local_node.ts";
 import { MemberCall, PeriodicMemberCall } from "./member_call.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** How long a broadcast result stays usable. */
@@ -46,6 +47,7 @@ Deno.test("MemberCall reports a conflict if the peer forbids a change, as it doe
   const problem = await assertRejects(() => change.ask(PEER.id, null), Problem);
 
   assertEquals(problem.code, "conflict");
+  assertStringIncludes(problem.message, "may still be starting");
   await assertWording(t, problem.message);
 });
 
@@ -55,6 +57,7 @@ Deno.test("MemberCall reports an unknown outcome if a change fails with an unkno
   const problem = await assertRejects(() => change.ask(PEER.id, null), Problem);
 
   assertEquals(problem.code, "outcome_unknown");
+  assertStringIncludes(problem.message, "node2");
   await assertWording(t, problem.message);
 });
 
@@ -64,6 +67,7 @@ Deno.test("MemberCall reports an unknown outcome if a change gets no response", 
   const problem = await assertRejects(() => change.ask(PEER.id, null), Problem);
 
   assertEquals(problem.code, "outcome_unknown");
+  assertStringIncludes(problem.message, "node2 is unreachable at b:7");
   await assertWording(t, problem.message);
 });
 

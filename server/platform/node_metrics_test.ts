@@ -48,36 +48,11 @@ const STATUS: RaftStatus = {
   summary: "leader in term 3",
 };
 
-const PEERS: PeersStats = new Map([
-  [2, {
-    address: "127.0.0.1:7402",
-    receivingSinceMs: 5,
-    silentMs: 0,
-    sending: false,
-    queuedMessages: 3,
-    queuedBytes: 300,
-    droppedMessages: 4,
-    receivedMessages: 77,
-    rttMs: 1.5,
-  }],
-  [3, {
-    address: null,
-    receivingSinceMs: null,
-    silentMs: null,
-    sending: true,
-    queuedMessages: 0,
-    queuedBytes: 0,
-    droppedMessages: 0,
-    receivedMessages: 0,
-    rttMs: null,
-  }],
-]);
-
 function createMetrics(options: Partial<NodeMetricsOptions> = {}): NodeMetrics {
   return new NodeMetrics({
     node: { id: 1, name: "node1", cluster: "c", version: "1.2.3" },
     status: () => STATUS,
-    peers: () => PEERS,
+    peers: peerStats,
     ...options,
   });
 }
@@ -100,7 +75,7 @@ Deno.test("a node's metrics omit the Raft status until there is one", () => {
 });
 
 Deno.test("a node's metrics show its Raft status", () => {
-  const text = render(createMetrics());
+  const text = render(createMetrics({ status: () => STATUS }));
 
   assertLines(text, [
     'pgraft_node_info{id="1",name="node1",cluster="c",version="1.2.3"} 1',
@@ -116,7 +91,7 @@ Deno.test("a node's metrics show its Raft status", () => {
     "pgraft_durable_index 39",
     "pgraft_first_index 11",
     "pgraft_snapshot_index 20",
-    "pgraft_log_size 32",
+    "pgraft_log_size 32", // The entries 11 to 42.
     "pgraft_log_size_bytes 4096",
     "pgraft_queued_writes 2",
     "pgraft_proposals_pending 5",
@@ -152,8 +127,36 @@ Deno.test("a node's metrics omit a match index that is unknown", () => {
   assertNotMatch(text, /pgraft_member_match_index\{peer="3"\}/);
 });
 
+/** This node has only an incoming connection from node 2, and only an outgoing one to node 3. */
+function peerStats(): PeersStats {
+  return new Map([
+    [2, {
+      address: "127.0.0.1:7402",
+      receivingSinceMs: 5,
+      silentMs: 0,
+      sending: false,
+      queuedMessages: 3,
+      queuedBytes: 300,
+      droppedMessages: 4,
+      receivedMessages: 77,
+      rttMs: 1.5,
+    }],
+    [3, {
+      address: null,
+      receivingSinceMs: null,
+      silentMs: null,
+      sending: true,
+      queuedMessages: 0,
+      queuedBytes: 0,
+      droppedMessages: 0,
+      receivedMessages: 0,
+      rttMs: null,
+    }],
+  ]);
+}
+
 Deno.test("a node's metrics show the traffic with its peers", () => {
-  const text = render(createMetrics());
+  const text = render(createMetrics({ peers: peerStats }));
 
   assertLines(text, [
     'pgraft_peer_connected{peer="2",direction="in"} 1',
@@ -180,6 +183,7 @@ Deno.test("a node's metrics measure writes to the Raft log", () => {
     metrics.observer.persisted?.(entries, durationMs);
   }
 
+  // A bucket counts the writes that took at most `le` seconds, so the one of 9 s is in none of these.
   assertLines(render(metrics), [
     "pgraft_persisted_entries_total 5",
     'pgraft_persist_duration_seconds_bucket{le="0.001"} 0',
@@ -245,6 +249,7 @@ Deno.test("proposals are counted by outcome", () => {
   const metrics = createMetrics();
 
   metrics.proposals.applied.add();
+  // `PROPOSAL_OUTCOMES` maps Raft's error codes to outcomes. Both of these are refusals.
   metrics.proposals[PROPOSAL_OUTCOMES.busy].add();
   metrics.proposals[PROPOSAL_OUTCOMES.not_leader].add();
 
@@ -291,7 +296,7 @@ Deno.test("HTTP metrics have a bounded number of series, whatever clients send",
   const metrics = createMetrics();
   const durationMs = 1;
 
-  // Invented methods, with statuses that range far beyond the valid ones.
+  // Invented methods, with statuses from 0 to 1813. The step is arbitrary, but hits every class from 1xx to 5xx.
   for (let i = 0; i < 50; i++) metrics.recordResponse(`M${i}`, i * 37, durationMs);
 
   const series = render(metrics).match(/\npgraft_http_requests_total\{/g);

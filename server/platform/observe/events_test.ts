@@ -24,7 +24,7 @@ function kindsOf(events: readonly StreamEvent[]): unknown[] {
 Deno.test("a new event stream", (t) =>
   withNode(async (node) => {
     await t.step("starts with the current state", async () => {
-      const [first] = await fetchEvents(node, "?last=1024&once=true");
+      const [first] = await fetchEvents(node, `?last=${MAX_EVENTS}&once=true`);
 
       assertEquals(first?.event, "now");
       const state = JSON.parse(first?.data ?? "");
@@ -34,7 +34,7 @@ Deno.test("a new event stream", (t) =>
     });
 
     await t.step("includes past events only on request", async () => {
-      const requested = kindsOf(await fetchEvents(node, "?last=1024&once=true"));
+      const requested = kindsOf(await fetchEvents(node, `?last=${MAX_EVENTS}&once=true`));
       const byDefault = kindsOf(await fetchEvents(node, "?once=true"));
 
       // These two are from the node's election at its start.
@@ -53,7 +53,7 @@ Deno.test("the event stream delivers live events of the requested kinds only", (
     assertEquals(await nextKind(), "now");
 
     await node.ask("PUT", "/v1/log-level", { level: "warning" });
-    await node.ask("POST", "/v1/metrics/reset", {});
+    await node.ask("POST", "/v1/metrics/reset", {}); // Its event was not requested.
     await node.ask("POST", "/v1/pause", {});
 
     assertEquals(await nextKind(), "log_level");
@@ -72,6 +72,7 @@ Deno.test("a client that reconnects with Last-Event-ID gets each missed event on
     const missedAgain = await fetchEvents(node, "?once=true&kinds=paused", missed.at(-1)?.id ?? "");
 
     assertEquals(kindsOf(missed), ["now", "paused", "paused"]);
+    // The current state, then the pause, and then the resume, which is a "paused" event too.
     const pausedFlags = missed.map(({ data }) => /true|false/.exec(data)?.[0]);
     assertEquals(pausedFlags, ["false", "true", "false"]);
     assertEquals(kindsOf(missedAgain), ["now"]);
@@ -79,7 +80,9 @@ Deno.test("a client that reconnects with Last-Event-ID gets each missed event on
 
 Deno.test("a client with another journal's event ID learns that it has lost an unknown number of events", () =>
   withNode(async (node) => {
-    const [first, second, ...retained] = await fetchEvents(node, "?once=true", "00000000-7");
+    const idFromAnotherJournal = "00000000-7";
+
+    const [first, second, ...retained] = await fetchEvents(node, "?once=true", idFromAnotherJournal);
 
     assertEquals(first?.event, "now");
     assertEquals(second?.event, "lost");

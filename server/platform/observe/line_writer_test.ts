@@ -73,7 +73,8 @@ Deno.test("write() keeps lines in order if a partial write ends inside a charact
   for (const line of ["first", "second", "café"]) writer.write(line);
   await output.completeWrite();
 
-  await output.completeWrite({ maxBytes: "second\ncaf".length + 1 });
+  const upToMiddleOfLastCharacter = "second\ncaf".length + 1; // "é" takes two bytes.
+  await output.completeWrite({ maxBytes: upToMiddleOfLastCharacter });
   writer.write("last");
   await output.completeWrite();
   await output.completeWrite();
@@ -86,6 +87,7 @@ Deno.test("write() replaces the lines that exceed the queue with their count", a
   const { writer, output } = createWriter();
   writer.write("first");
 
+  // One of the five fits into the queue.
   for (let i = 0; i < 5; i++) writer.write(HUGE_LINE);
   await output.completeWrite();
   await output.completeWrite();
@@ -114,10 +116,10 @@ Deno.test("write() reports the lines of failed writes with the next successful o
   const { writer, output } = createWriter();
   writer.write("a");
   writer.write("b");
-  await output.failWrite();
-  await output.failWrite();
+  await output.failWrite(); // Loses "a".
+  await output.failWrite(); // Loses "b".
   writer.write("c");
-  await output.failWrite();
+  await output.failWrite(); // Loses "c".
 
   writer.write("d");
   await output.completeWrite();
@@ -134,6 +136,7 @@ Deno.test("flushSync() writes the queued lines in order", async () => {
 
   writer.flushSync();
 
+  // The line "pending" is still with the asynchronous write.
   assertEquals(output.text, `${queued.join("\n")}\n`);
   await output.completeWrite();
   await writer.close();

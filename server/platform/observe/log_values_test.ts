@@ -134,7 +134,7 @@ Deno.test("sanitizeLogFields() truncates a long text", () => {
 });
 
 Deno.test("sanitizeLogFields() limits the number of fields", () => {
-  const fields = Object.fromEntries(Array.from({ length: 999 }, (_, i) => [i, i]));
+  const fields = Object.fromEntries(Array.from({ length: 10 * MAX_LOG_VALUES }, (_, i) => [i, i]));
 
   const sanitized = sanitizeLogFields(fields, ERRORS_AS_OBJECTS);
 
