@@ -3,6 +3,9 @@
 // Node 1 was the primary, with standbys 2 and 3. In a failover, each node seals: it stops receiving WAL and reports its
 // final LSN. `membersSealedAt()` maps node IDs to those LSNs. The Raft leader then grants the next epoch (the term of a
 // primary) to the winner. That opens after its barrier, a first commit that a standby confirms.
+//
+// A failure that every node has is probably in the data, so another failover would not help (rule R49 in
+// docs/internals/rules.md).
 
 import { assertEquals } from "@std/assert";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
@@ -27,8 +30,11 @@ import { beginRecord, type ClusterState } from "../cluster/mod.ts";
 import type { Observation } from "./decision.ts";
 import { assessPrimary } from "./primary_failure.ts";
 
+// Arbitrary error codes. Two nodes have failed "in the same way" if their codes are equal.
 const CAUSE = "A";
 const OTHER_CAUSE = "B";
+
+/** A node whose process exited 5 s ago. */
 const DOWN = unheard("gone", 5000);
 
 /**
@@ -52,45 +58,51 @@ function unpromoted(state: ClusterState): ClusterState {
   return { ...state, grants: state.grants.map((grant) => ({ ...grant, promoted: grant.epoch < 2 })) };
 }
 
-/** The verdict on node 2, which fails to open with `CAUSE`: "lost" replaces it, and "watch" keeps it. */
+// The leader's verdicts on a primary.
+const REPLACED = "lost";
+const KEPT = "watch";
+
+/** The verdict on node 2, which fails to open epoch 2 with `CAUSE`. By default nodes 1 and 3 are running standbys. */
 function verdict(state: ClusterState, overrides: ObservedMembers = {}): string {
   const failing = alive(report(2, { pledge: 2, ...failed("open_failed", 2, CAUSE) }));
   return assessPrimary(state, policyInput({ 1: alive(report(1)), 2: failing, 3: alive(report(3)), ...overrides })).kind;
 }
 
-Deno.test("a winner that can't open is replaced while some node has not failed in the same way (R49)", () => {
-  assertEquals(verdict(afterFailuresOf()), "lost");
-  assertEquals(verdict(afterFailuresOf({ node: 1 })), "lost");
-  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3, cause: OTHER_CAUSE })), "lost");
+Deno.test("a winner that can't open is replaced while some node has not failed in the same way", () => {
+  assertEquals(verdict(afterFailuresOf()), REPLACED);
+  assertEquals(verdict(afterFailuresOf({ node: 1 })), REPLACED);
+  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3, cause: OTHER_CAUSE })), REPLACED);
 });
 
-Deno.test("a winner that can't open is kept once all other nodes have failed in the same way (R49)", () => {
-  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3 })), "watch");
+Deno.test("a winner that can't open is kept once all other nodes have failed in the same way", () => {
+  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3 })), KEPT);
 });
 
-Deno.test("a promoted winner is kept when it fails for the second time (R49)", () => {
-  assertEquals(verdict(afterFailuresOf({ node: 2 })), "watch");
+Deno.test("a promoted winner is kept when it fails for the second time", () => {
+  // Another failover would discard what an operator may have repaired on it.
+  assertEquals(verdict(afterFailuresOf({ node: 2 })), KEPT);
 });
 
-Deno.test("a winner that fails before its promotion is replaced up to three times (R49)", () => {
-  assertEquals(verdict(unpromoted(afterFailuresOf({ node: 2 }))), "lost");
-  assertEquals(verdict(unpromoted(afterFailuresOf({ node: 2 }, { node: 2 }, { node: 2 }))), "watch");
+Deno.test("a winner that fails before its promotion is replaced up to three times", () => {
+  assertEquals(verdict(unpromoted(afterFailuresOf({ node: 2 }))), REPLACED);
+  assertEquals(verdict(unpromoted(afterFailuresOf({ node: 2 }, { node: 2 }, { node: 2 }))), KEPT);
 });
 
-Deno.test("a winner is not replaced a second time while one of the other nodes is not running (R49)", () => {
+Deno.test("a winner is not replaced a second time while one of the other nodes is not running", () => {
+  // Node 3 alone might lack commits, so node 2 would have to win again.
   const state = unpromoted(afterFailuresOf({ node: 2 }));
 
-  assertEquals(verdict(state, { 1: alive(report(1, { state: "starting", role: "none" })) }), "watch");
-  assertEquals(verdict(state, { 1: DOWN }), "watch");
+  assertEquals(verdict(state, { 1: alive(report(1, { state: "starting", role: "none" })) }), KEPT);
+  assertEquals(verdict(state, { 1: DOWN }), KEPT);
 });
 
-Deno.test("a winner that can't open is kept if every untried node is down (R49)", () => {
-  assertEquals(verdict(afterFailuresOf({ node: 3 }), { 1: DOWN }), "watch");
-  assertEquals(verdict(afterFailuresOf(), { 1: DOWN, 3: DOWN }), "watch");
+Deno.test("a winner that can't open is kept if every untried node is down", () => {
+  assertEquals(verdict(afterFailuresOf({ node: 3 }), { 1: DOWN }), KEPT);
+  assertEquals(verdict(afterFailuresOf(), { 1: DOWN, 3: DOWN }), KEPT);
 });
 
-Deno.test("a winner that is down is replaced even if all other nodes have failed (R49)", () => {
-  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3 }), { 2: DOWN }), "lost");
+Deno.test("a winner that is down is replaced even if all other nodes have failed", () => {
+  assertEquals(verdict(afterFailuresOf({ node: 1 }, { node: 3 }), { 2: DOWN }), REPLACED);
 });
 
 /** The next step of node 2, whose barrier keeps failing. `lostMs` is for how long it has reported that. */
@@ -100,23 +112,25 @@ function winnerStep({ isRetryDue, ...patch }: ViewPatch & { isRetryDue: boolean 
     saved: { pledge: 2, epoch: 2, upstream: null },
     rendered: { hba: "closed", rule: 2 },
     logins: loginsOf([1, 2, 3], []),
+    // Well past the three errors and 5 s after which a winner reports that it cannot open.
     openFailure: { count: 9, sinceMs: 9000, cause: CAUSE, message: "It has failed", isRetryDue },
     ...patch,
   });
   return nextStepKind(grantedState(), view);
 }
 
-Deno.test("a winner that is not replaced within 1 s lets an operator log in for repairs (R22, R49)", () => {
+// R22: it still rejects clients, but admits pgraft's OS user over the local socket.
+Deno.test("a winner that is not replaced within 1 s lets an operator log in for repairs", () => {
   assertEquals(winnerStep({ lostMs: 0, isRetryDue: true }), "barrier");
   assertEquals(winnerStep({ lostMs: 1000, isRetryDue: true }), "admit_repair");
 });
 
-Deno.test("a winner under repair retries its barrier after a backoff (R49)", () => {
+Deno.test("a winner under repair retries its barrier after a backoff", () => {
   assertEquals(winnerStep({ lostMs: 1000, admitsRepair: true, isRetryDue: false }), "idle");
   assertEquals(winnerStep({ lostMs: 1000, admitsRepair: true, isRetryDue: true }), "barrier");
 });
 
-/** The node to which the leader grants the epoch, or null if it does something else. */
+/** The node to which the leader grants the epoch `phaseMs` into the failover, or null if it does something else. */
 function winnerOf(nodes: ObservedMembers, state: ClusterState, { phaseMs } = { phaseMs: 10_000 }): number | null {
   const [kind, id] = outcome(nodes, state, phaseMs);
   return kind === "grant" ? id : null;
@@ -127,15 +141,16 @@ const FAILOVER = applyAccepted(openState(), attemptCommand());
 /** Node 2 has the most WAL, but node 3 can't connect to it. */
 const NODE_2_UNREACHABLE = { ...membersSealedAt({ 2: 200 }), 3: alive(sealedReport(3, 100, { unreachable: [2] })) };
 
-Deno.test("a node that others can't reach wins if it may be the only one with some commit (R2, R16)", () => {
+// R2, R16: the most WAL wins, unless the other sealed nodes are certain to have every acknowledged commit.
+Deno.test("a node that others can't reach wins if it may be the only one with some commit", () => {
   assertEquals(winnerOf(NODE_2_UNREACHABLE, FAILOVER), 2);
 });
 
-Deno.test("a node that others can't reach is passed over if the old primary has sealed (R2, R16)", () => {
+Deno.test("a node that others can't reach is passed over if the old primary has sealed", () => {
   assertEquals(winnerOf({ ...NODE_2_UNREACHABLE, ...membersSealedAt({ 1: 200 }) }, FAILOVER), 1);
 });
 
-Deno.test("a node that others can't reach is passed over if the other standbys have every commit (R2, R16)", () => {
+Deno.test("a node that others can't reach is passed over if the other standbys have every commit", () => {
   // With five nodes, each commit is on two standbys, so on at least one besides node 2.
   const nodes = { ...NODE_2_UNREACHABLE, ...membersSealedAt({ 4: 90, 5: 80 }) };
 
@@ -154,12 +169,18 @@ function sealedAgain(id: number, { lsn }: { lsn: number }): Observation {
 
 const NODE_1_UNSEALED = { 1: alive(report(1)), 2: sealedAgain(2, { lsn: 200 }), 3: sealedAgain(3, { lsn: 100 }) };
 
-Deno.test("a failed winner wins again only after a live standby has had time to seal (R49)", () => {
-  assertEquals(outcome(NODE_1_UNSEALED, SECOND_FAILOVER, 100), ["awaits_target", null]);
+Deno.test("a failed winner wins again only after a live standby has had time to seal", () => {
+  // The leader waits up to 8 s for node 1.
+  const earlyMs = 100;
+
+  const [waitReason, earlyWinner] = outcome(NODE_1_UNSEALED, SECOND_FAILOVER, earlyMs);
+
+  assertEquals(waitReason, "awaits_target");
+  assertEquals(earlyWinner, null);
   assertEquals(winnerOf(NODE_1_UNSEALED, SECOND_FAILOVER, { phaseMs: 10_000 }), 2);
 });
 
-Deno.test("a failed winner loses to a standby with as much WAL (R49)", () => {
+Deno.test("a failed winner loses to a standby with as much WAL", () => {
   const nodes = { ...NODE_1_UNSEALED, 1: sealedAgain(1, { lsn: 200 }) };
 
   assertEquals(winnerOf(nodes, SECOND_FAILOVER, { phaseMs: 100 }), 1);

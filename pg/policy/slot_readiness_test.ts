@@ -1,5 +1,8 @@
 // Tests how logical failover slots affect the choice of a new primary. Node 1 is the primary, with standbys 2 and 3. It
 // has the slot "s", which its consumer would lose on a standby that has not synchronized it.
+//
+// A switchover waits a limited time for slots, and a failover never does (rule R35 in docs/internals/rules.md). The
+// command "attempt" begins the change of primary, and no command means that the leader waits.
 
 import { assertEquals } from "@std/assert";
 import { openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
@@ -33,25 +36,25 @@ function failoverWinner({ node2Lsn, node3Lsn }: { node2Lsn: number; node3Lsn: nu
   return command?.type === "grant" ? command.winner.id : null;
 }
 
-Deno.test("a switchover begins at once if its target has the slots (R35)", () => {
+Deno.test("a switchover begins at once if its target has the slots", () => {
   const { command } = decideSwitchover({ target: 2, standbysWithSlot: [2] });
 
   assertEquals(command?.type, "attempt");
 });
 
-Deno.test("a switchover waits while its target lacks a slot (R35)", () => {
+Deno.test("a switchover waits while its target lacks a slot", () => {
   const { command } = decideSwitchover({ target: 2, standbysWithSlot: [3] });
 
   assertEquals(command, null);
 });
 
-Deno.test("a switchover stops waiting for slots after a time limit (R35)", () => {
+Deno.test("a switchover stops waiting for slots after a time limit", () => {
   const { command } = decideSwitchover({ target: 2, standbysWithSlot: [3], waitedMs: SWITCHOVER.slotsMs });
 
   assertEquals(command?.type, "attempt");
 });
 
-Deno.test("a switchover without a target begins once any standby has the slots (R35)", () => {
+Deno.test("a switchover without a target begins once any standby has the slots", () => {
   assertEquals(decideSwitchover({ target: null, standbysWithSlot: [] }).command, null);
   assertEquals(decideSwitchover({ target: null, standbysWithSlot: [3] }).command?.type, "attempt");
 });

@@ -13,7 +13,7 @@ Deno.test("a primary with a full disk steps down if its standbys have space", ()
 });
 
 Deno.test("a primary stays while it has space left", () => {
-  const freeBytes = 5_000_000;
+  const freeBytes = 5_000_000; // A disk is full below 1 MB.
 
   assertEquals(yieldsForFullDisk(openState(), freeBytes, allStandbysHaveSpace), false);
 });
@@ -25,6 +25,7 @@ Deno.test("a primary stays if its free space is unknown", () => {
 });
 
 Deno.test("a primary with a full disk stays if one of its standbys has no space either", () => {
+  // Node 2 could take over, but node 3 would then have to confirm its commits.
   const onlyNode2HasSpace = (id: number): boolean => id === 2;
 
   assertEquals(yieldsForFullDisk(openState(), NO_FREE_BYTES, onlyNode2HasSpace), false);

@@ -4,6 +4,8 @@
 // physical slot of node 2. A view is what a node's agent observes locally, and `testView(2)` is a streaming standby.
 // `standbySlots` is `synchronized_standby_slots`, `syncs` is `sync_replication_slots`, and `sendsFeedback` is
 // `hot_standby_feedback`.
+//
+// A slot's consumer must get only WAL that is as safe as an acknowledged commit (rule R35 in docs/internals/rules.md).
 
 import { assertEquals } from "@std/assert";
 import { copy, grantedState, openState, rule, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -26,6 +28,7 @@ const SYNCED = { ...ORIGINAL, isSynced: true };
 const OPEN = openState();
 const FAILOVER_STATES = [sealingState(), grantedState()];
 
+/** Node 2. */
 const STANDBY = testView(2);
 const NOT_STREAMING = testView(2, { server: standby({ streaming: false }) });
 
@@ -61,33 +64,35 @@ function awaitedSlots(state: ClusterState, view: LocalView): string {
   return wantedSlotSettings(state, view, facts({ local: [ORIGINAL] })).standbySlots;
 }
 
-Deno.test("consumers wait for the synchronous standbys that stream (R35)", () => {
+Deno.test("consumers wait for the synchronous standbys that stream", () => {
   assertEquals(awaitedSlots(OPEN, primaryStreamingTo([3, 2])), "pgraft_2,pgraft_3");
   assertEquals(awaitedSlots(OPEN, primaryStreamingTo([3])), "pgraft_3");
 });
 
-Deno.test("consumers do not wait for an asynchronous standby (R35)", () => {
+Deno.test("consumers do not wait for an asynchronous standby", () => {
   assertEquals(awaitedSlots(requiring({ required: 1, of: [2] }), primaryStreamingTo([2, 3])), "pgraft_2");
 });
 
-Deno.test("consumers wait for all nodes while too few synchronous standbys stream (R35)", () => {
+Deno.test("consumers wait for all nodes while too few synchronous standbys stream", () => {
+  // Listing only those that stream would pass on WAL that too few synchronous standbys have.
   assertEquals(awaitedSlots(OPEN, primaryStreamingTo([])), "pgraft_2,pgraft_3");
   assertEquals(awaitedSlots(requiring({ required: 2, of: [2, 3] }), primaryStreamingTo([3])), "pgraft_2,pgraft_3");
   assertEquals(awaitedSlots(requiring({ required: 1, of: [2] }), primaryStreamingTo([3])), "pgraft_2,pgraft_3");
 });
 
-Deno.test("a standby with two connections counts once (R35)", () => {
+Deno.test("a standby with two connections counts once", () => {
+  // One standby is fewer than the two required, so all nodes are listed.
   assertEquals(awaitedSlots(requiring({ required: 2, of: [2, 3] }), primaryStreamingTo([3, 3])), "pgraft_2,pgraft_3");
 });
 
-Deno.test("consumers wait for whichever standbys stream if commits wait for none (R35)", () => {
+Deno.test("consumers wait for whichever standbys stream if commits wait for none", () => {
   const state = requiring({ required: 0, of: [] });
 
   assertEquals(awaitedSlots(state, primaryStreamingTo([3])), "pgraft_3");
   assertEquals(awaitedSlots(state, primaryStreamingTo([])), "");
 });
 
-Deno.test("consumers wait for all nodes until the primary admits clients (R35)", () => {
+Deno.test("consumers wait for all nodes until the primary admits clients", () => {
   const view = primaryStreamingTo([3], { rendered: { hba: "closed" } });
 
   assertEquals(awaitedSlots(OPEN, view), "pgraft_2,pgraft_3");
@@ -122,6 +127,7 @@ Deno.test("a standby does not start to synchronize before a failover has ended",
 });
 
 Deno.test("a cascading standby can't synchronize, so it sends no feedback either", () => {
+  // Node 2 streams from node 3.
   const settings = wantedSlotSettings(OPEN, testView(2, { cascade: 3 }), facts({ local: [SYNCED] }));
 
   assertEquals(settings, { ...NOT_SYNCING, sendsFeedback: false });
@@ -155,6 +161,7 @@ Deno.test("the old primary keeps its settings during a failover", () => {
   }
 });
 
+// A superseded slot must be dropped, because it blocks the synchronized copy of the same name.
 Deno.test("supersededSlots() lists a former primary's own slots once it streams from the new one", () => {
   assertEquals(supersededSlots(OPEN, STANDBY, facts({ local: [ORIGINAL] })), ["s"]);
 });
@@ -175,6 +182,7 @@ Deno.test("supersededSlots() lists nothing on the primary", () => {
   assertEquals(supersededSlots(OPEN, primaryStreamingTo([2, 3]), facts({ local: [ORIGINAL] })), []);
 });
 
+// A slot is unsettled while the primary and a standby do not agree on it yet.
 Deno.test("unsettledSlots() on a standby lists a slot until its copy is usable", () => {
   assertEquals(unsettledSlots(OPEN, STANDBY, facts({ local: [{ ...SYNCED, isUsable: false }] })), ["s"]);
   assertEquals(unsettledSlots(OPEN, STANDBY, facts({ local: [SYNCED] })), []);

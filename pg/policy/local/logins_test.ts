@@ -2,6 +2,9 @@
 //
 // The cluster has nodes 1 to 3, and node 1 is the primary. A view is what a node's agent observes locally.
 // `loginsOf(ids, connectedIds)` lists the nodes whose roles exist, and those with a session (by default the same).
+//
+// The step "set_logins" creates, updates and disables roles, and ends the sessions of disabled ones. Numbers such as
+// R18 refer to the rules in docs/internals/rules.md.
 
 import { assert, assertEquals } from "@std/assert";
 import { grantedState, member, openState, rule } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -31,7 +34,7 @@ function primaryStep(logins: Logins): string {
   return nextStepKind(openState(), primaryTestView({ logins }));
 }
 
-/** The roles of all nodes, with one added or replaced. */
+/** The roles of all nodes, with one added or replaced. A verifier is the stored form of a password. */
 function withRole(name: string, { verifier }: { verifier: string }): Logins {
   const { roles, users } = loginsOf(ALL);
   return { roles: new Map(roles).set(name, verifier), users };
@@ -66,41 +69,44 @@ const NEW_PRIMARY = testView(2, {
   logins: loginsOf([1, 2]),
 });
 
-Deno.test("a new primary creates missing roles before its barrier (R20)", () => {
+// R20: node 3 may be the only standby that can confirm the barrier, and needs its role for that.
+Deno.test("a new primary creates missing roles before its barrier", () => {
   assertEquals(nextStepKind(grantedState(), NEW_PRIMARY), "set_logins");
 });
 
-Deno.test("a failure to create roles does not block the barrier (R20)", () => {
+Deno.test("a failure to create roles does not block the barrier", () => {
   assertEquals(nextStepKind(grantedState(), patchView(NEW_PRIMARY, { failedSteps: 1 })), "barrier");
 });
 
-Deno.test("the primary first disables the role of a leaving node (R18)", () => {
+// R18: a node must be unable to confirm commits before it is removed.
+Deno.test("the primary first disables the role of a leaving node", () => {
   const step = nextStep(LEAVING, primaryTestView({ logins: loginsOf(ALL) }));
 
   assert(step.kind === "set_logins");
   assertEquals([...step.members.keys()], [roleName(1), roleName(2)]);
 });
 
-Deno.test("the primary drops the slot of a leaving node once its role is disabled (R18)", () => {
+Deno.test("the primary drops the slot of a leaving node once its role is disabled", () => {
   const step = nextStep(LEAVING, primaryTestView({ logins: loginsOf([1, 2]) }));
 
   assertEquals(step, { kind: "set_slots", wanted: ["pgraft_2"] });
 });
 
-Deno.test("the primary reports a node as excluded, once, when its role and its slot are gone (R18)", () => {
+Deno.test("the primary reports a node as excluded, once, when its role and its slot are gone", () => {
   const view = primaryTestView({ logins: loginsOf([1, 2]), slots: ["pgraft_2"] });
 
   assertEquals(nextStep(LEAVING, view), { kind: "propose", command: { type: "exclude", id: 3 } });
   assertEquals(nextStepKind(EXCLUDED, view), "idle");
 });
 
-Deno.test("a node is not reported as excluded while disabling its role has failed (R18)", () => {
+Deno.test("a node is not reported as excluded while disabling its role has failed", () => {
   const view = primaryTestView({ logins: loginsOf(ALL), slots: ["pgraft_2"], failedSteps: 1 });
 
   assertEquals(nextStepKind(LEAVING, view), "idle");
 });
 
 Deno.test("a standby terminates only the sessions of a leaving node", () => {
+  // Node 3 is the one that is leaving.
   const withSessionsOf = (ids: number[]) => testView(2, { logins: loginsOf(ALL, ids), slots: ["pgraft_1"] });
 
   assertEquals(nextStepKind(LEAVING, withSessionsOf([])), "idle");

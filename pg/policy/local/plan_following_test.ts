@@ -5,6 +5,8 @@
 // epoch 1 at LSN 100. It is "open" once clients can connect; `grantedState()` is the time before that. A pledge is a
 // node's saved promise to follow no older epoch. A view is what an agent observes locally: by default a standby that
 // streams, with WAL up to LSN 100. `cutStandby()` is a standby whose WAL receiver is stopped.
+//
+// Numbers such as R29 refer to the rules and traps in docs/internals/rules.md.
 
 import { assertEquals } from "@std/assert";
 import { attemptCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
@@ -69,20 +71,22 @@ function followerView(patch: ViewPatch = {}): LocalView {
   return testView(3, { saved: FOLLOWING, ...patch });
 }
 
-Deno.test("a node whose WAL ends at the fork follows the new primary (R29)", () => {
+// R29: a node without WAL beyond the fork needs no rewind.
+Deno.test("a node whose WAL ends at the fork follows the new primary", () => {
   const view = oldPrimaryView({ server: cutStandby({ endLsn: FORK_LSN }) });
 
   assertEquals(nextStep(NO_SYNC_RULES, view), { kind: "follow", epoch: 2, upstream: 2 });
 });
 
-Deno.test("a former standby whose WAL ends before the fork follows the new primary (R29)", () => {
+Deno.test("a former standby whose WAL ends before the fork follows the new primary", () => {
   const server = cutStandby({ endLsn: FORK_LSN - 1, replayLsn: FORK_LSN - 1 });
   const view = followerView({ server, saved: { pledge: 2, upstream: null } });
 
   assertEquals(nextStepKind(NO_SYNC_RULES, view), "follow");
 });
 
-Deno.test("a node follows from any timeline up to that of its own epoch (R14, T27)", () => {
+// R14, T27: only a later timeline would show a promotion outside pgraft.
+Deno.test("a node follows from any timeline up to that of its own epoch", () => {
   for (const timeline of [1, EPOCH_1_TIMELINE]) {
     const view = oldPrimaryView({ server: cutStandby({ timeline }) });
 
@@ -90,25 +94,28 @@ Deno.test("a node follows from any timeline up to that of its own epoch (R14, T2
   }
 });
 
-Deno.test("a node follows the new primary even before its promotion (R21)", () => {
+// R21: the new primary needs a standby before it can admit clients.
+Deno.test("a node follows the new primary even before its promotion", () => {
   const state = grantedState({ grants: [grantAt(1), grantAt(2, { winner: copy(2), promoted: false })] });
 
   assertEquals(nextStepKind(state, oldPrimaryView()), "follow");
 });
 
-Deno.test("a node follows without waiting for the replay of WAL that has not diverged (R13)", () => {
+// R13: the end of the WAL counts, whether or not it has been replayed.
+Deno.test("a node follows without waiting for the replay of WAL that has not diverged", () => {
   const view = oldPrimaryView({ server: cutStandby({ endLsn: FORK_LSN, replayLsn: 50, replayDone: false }) });
 
   assertEquals(nextStepKind(epoch2Open(), view), "follow");
 });
 
-Deno.test("a node decides nothing before it knows where its WAL ends (R13)", () => {
+Deno.test("a node decides nothing before it knows where its WAL ends", () => {
   const view = oldPrimaryView({ server: cutStandby({ isEndKnown: false, replayDone: false }) });
 
   assertEquals(nextStepKind(epoch2Open(), view), "idle");
 });
 
-Deno.test("a node does not follow an epoch below its pledge (R15)", () => {
+// R15: the pledge to epoch 3 shows that this state of the cluster is outdated.
+Deno.test("a node does not follow an epoch below its pledge", () => {
   assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ saved: { pledge: 3 } })), "idle");
 });
 
@@ -118,23 +125,25 @@ Deno.test("a node does not follow an epoch whose grant is not recorded", () => {
   assertEquals(nextStepKind(state, oldPrimaryView()), "idle");
 });
 
-Deno.test("a standby that still streams from the old primary disconnects first (R12)", () => {
+// R12: it could otherwise confirm a commit that the new primary lacks.
+Deno.test("a standby that still streams from the old primary disconnects first", () => {
   const view = testView(3, { saved: { pledge: 2, upstream: { id: 1, epoch: 1 } } });
 
   assertEquals(nextStepKind(epoch2Open(), view), "cut_upstream");
 });
 
-Deno.test("a standby that streams without a saved upstream disconnects first (R12)", () => {
+Deno.test("a standby that streams without a saved upstream disconnects first", () => {
   assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ server: standby() })), "cut_upstream");
 });
 
-Deno.test("a standby that could reconnect to the old primary removes that upstream first (R12)", () => {
+Deno.test("a standby that could reconnect to the old primary removes that upstream first", () => {
   const view = testView(3, { server: cutStandby(), saved: { pledge: 2, upstream: { id: 1, epoch: 1 } } });
 
   assertEquals(nextStepKind(epoch2Open(), view), "cut_upstream");
 });
 
-Deno.test("a returning node follows the primary before it accepts connections (T21)", () => {
+// T21: until it streams, a former primary may show rows that were never acknowledged.
+Deno.test("a returning node follows the primary before it accepts connections", () => {
   const view = oldPrimaryView({ server: STOPPED, slots: [], rendered: { hba: null, rule: null }, saved: { epoch: 2 } });
 
   const { kinds } = runPlan(epoch2Open(), view);
@@ -142,7 +151,7 @@ Deno.test("a returning node follows the primary before it accepts connections (T
   assertEquals(kinds, ["start", "follow", "open", "set_slots"]);
 });
 
-Deno.test("a standby accepts connections only once it streams (T21)", () => {
+Deno.test("a standby accepts connections only once it streams", () => {
   const connecting = followerView({ server: standby({ streaming: false }), rendered: { hba: "closed" } });
   const streaming = patchView(connecting, { server: standby() });
 
@@ -150,7 +159,8 @@ Deno.test("a standby accepts connections only once it streams (T21)", () => {
   assertEquals(nextStepKind(epoch2Open(), streaming), "open");
 });
 
-Deno.test("a standby replaces a leftover synchronous_standby_names with the placeholder (R5)", () => {
+// R5: with an empty list, commits would not wait after a promotion. `rule: null` stands for the placeholder.
+Deno.test("a standby replaces a leftover synchronous_standby_names with the placeholder", () => {
   const leftoverRule = 7;
   const view = followerView({ server: standby({ streaming: false }), rendered: { rule: leftoverRule } });
 
@@ -181,7 +191,8 @@ Deno.test("an unresponsive server is stopped with the observed reason", () => {
 const OLD_INCARNATION = 10;
 const NEW_INCARNATION = 11;
 
-Deno.test("a new data directory is registered whether or not a sync rule names the old one (R3)", () => {
+// R3: sync rules name data directories, so the cluster must know of a new one before it can confirm commits.
+Deno.test("a new data directory is registered whether or not a sync rule names the old one", () => {
   const view = oldPrimaryView({ saved: { incarnation: NEW_INCARNATION } });
 
   for (const state of [epoch2Open(), NO_SYNC_RULES, grantedState()]) {
@@ -192,7 +203,7 @@ Deno.test("a new data directory is registered whether or not a sync rule names t
   }
 });
 
-Deno.test("a new data directory is registered before it follows the primary (R3)", () => {
+Deno.test("a new data directory is registered before it follows the primary", () => {
   const view = oldPrimaryView({ saved: { incarnation: NEW_INCARNATION } });
 
   const { kinds, state } = runPlan(epoch2Open(), view);
@@ -201,57 +212,63 @@ Deno.test("a new data directory is registered before it follows the primary (R3)
   assertEquals(state.members.get(1)?.incarnation, NEW_INCARNATION);
 });
 
-Deno.test("a running rewind finishes before the node follows (R29)", () => {
+Deno.test("a running rewind finishes before the node follows", () => {
   assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ job: { kind: "rewind", epoch: 2 } })), "idle");
 });
 
-Deno.test("a running rewind finishes even if the server is seen as a primary (R29)", () => {
+Deno.test("a running rewind finishes even if the server is seen as a primary", () => {
   const view = testView(2, { job: { kind: "rewind", epoch: 2 }, server: primaryServer() });
 
   assertEquals(nextStepKind(openState(), view), "idle");
 });
+
+// R41: a standby fetches the WAL that its primary has removed from the archive, and is cloned if that is impossible.
+
+/** Where the standby's WAL ends, unless a test says otherwise. */
+const STANDBY_END_LSN = 100;
 
 /** Where the primary's WAL begins in the tests below: far beyond the standby's end. */
 const PRIMARY_OLDEST_LSN = 2 ** 30;
 
 /** Node 3, which can't stream because the primary has removed the WAL that it needs. There is a WAL archive. */
 function missingWalView(patch: ViewPatch = {}): LocalView {
-  const server = standby({ streaming: false });
+  const server = standby({ streaming: false, endLsn: STANDBY_END_LSN });
   return followerView({ server, upstreamOldestLsn: PRIMARY_OLDEST_LSN, mayFetchWal: true, ...patch });
 }
 
-const REPLAYING = standby({ streaming: false, endLsn: 100, replayLsn: 50, replayDone: false });
+const REPLAYING = standby({ streaming: false, endLsn: STANDBY_END_LSN, replayLsn: 50, replayDone: false });
 
-Deno.test("WAL that the primary has removed is fetched from the archive (R41)", () => {
+Deno.test("WAL that the primary has removed is fetched from the archive", () => {
   const step = nextStep(NO_SYNC_RULES, missingWalView());
 
-  assertEquals(step, { kind: "fetch_wal", epoch: 2, fromLsn: 100, toLsn: PRIMARY_OLDEST_LSN });
+  assertEquals(step, { kind: "fetch_wal", epoch: 2, fromLsn: STANDBY_END_LSN, toLsn: PRIMARY_OLDEST_LSN });
 });
 
-Deno.test("missing WAL is fetched while replay is still running (R41)", () => {
+Deno.test("missing WAL is fetched while replay is still running", () => {
   assertEquals(nextStepKind(NO_SYNC_RULES, missingWalView({ server: REPLAYING })), "fetch_wal");
 });
 
-Deno.test("a fetch that added no complete record is repeated only after replay has finished (R41)", () => {
+Deno.test("a fetch that added no complete record is repeated only after replay has finished", () => {
   // The WAL ends where the last fetch began. The next record may continue in WAL that the primary still has.
-  const replaying = missingWalView({ fetchedFromLsn: 100, server: REPLAYING });
-  const replayed = missingWalView({ fetchedFromLsn: 100 });
+  const replaying = missingWalView({ fetchedFromLsn: STANDBY_END_LSN, server: REPLAYING });
+  const replayed = missingWalView({ fetchedFromLsn: STANDBY_END_LSN });
 
   assertEquals(nextStepKind(NO_SYNC_RULES, replaying), "idle");
   assertEquals(nextStepKind(NO_SYNC_RULES, replayed), "fetch_wal");
 });
 
-Deno.test("no more WAL is fetched while replay is 512 MB behind (R41)", () => {
+Deno.test("no more WAL is fetched while replay is 512 MB behind", () => {
+  // Fetching stops 128 MB ahead of replay, to bound the disk space. Replay is at LSN 100.
   const server = standby({ streaming: false, endLsn: 2 ** 29, timeline: EPOCH_2_TIMELINE, replayDone: false });
 
   assertEquals(nextStepKind(NO_SYNC_RULES, missingWalView({ server })), "idle");
 });
 
-Deno.test("no WAL is fetched that the primary still has (R41)", () => {
-  assertEquals(nextStepKind(NO_SYNC_RULES, missingWalView({ upstreamOldestLsn: 100 })), "idle");
+Deno.test("no WAL is fetched that the primary still has", () => {
+  assertEquals(nextStepKind(NO_SYNC_RULES, missingWalView({ upstreamOldestLsn: STANDBY_END_LSN })), "idle");
 });
 
-Deno.test("a standby that lacks WAL is cloned if there is no archive (R41)", () => {
+Deno.test("a standby that lacks WAL is cloned if there is no archive", () => {
   assertEquals(nextStepKind(NO_SYNC_RULES, missingWalView({ mayFetchWal: false })), "clone");
 });
 
@@ -261,15 +278,15 @@ const INCONSISTENT = {
   saved: { ...FOLLOWING, rewound: 2 },
 } as const;
 
-Deno.test("a rewound server fetches from the archive the WAL that it needs to become consistent (R41)", () => {
+Deno.test("a rewound server fetches from the archive the WAL that it needs to become consistent", () => {
   assertEquals(nextStepKind(NO_SYNC_RULES, missingWalView(INCONSISTENT)), "fetch_wal");
 });
 
-Deno.test("a rewound server that lacks WAL is cloned if there is no archive (R41)", () => {
+Deno.test("a rewound server that lacks WAL is cloned if there is no archive", () => {
   assertEquals(nextStepKind(NO_SYNC_RULES, missingWalView({ ...INCONSISTENT, mayFetchWal: false })), "clone");
 });
 
-Deno.test("a rewound server waits for WAL that the primary has, until replay has stalled for 60 s (R41)", () => {
+Deno.test("a rewound server waits for WAL that the primary has, until replay has stalled for 60 s", () => {
   const waiting = missingWalView({ ...INCONSISTENT, upstreamOldestLsn: 0 });
   const stalled = patchView(waiting, { noProgressMs: 60_000 });
 
@@ -277,13 +294,14 @@ Deno.test("a rewound server waits for WAL that the primary has, until replay has
   assertEquals(nextStepKind(NO_SYNC_RULES, stalled), "clone");
 });
 
-Deno.test("a server whose WAL ends before the consistent point without a rewind is cloned as damaged (R41)", () => {
+Deno.test("a server whose WAL ends before the consistent point without a rewind is cloned as damaged", () => {
   const view = missingWalView({ server: INCONSISTENT.server, saved: { ...FOLLOWING, upstream: null } });
 
   assertEquals(nextStepKind(NO_SYNC_RULES, view), "clone");
 });
 
-Deno.test("queries that block replay are terminated only if the standby does not stream and commits wait (R40)", () => {
+// R40: writes come before reads, and PostgreSQL asks for a stream only after it has replayed all local WAL.
+Deno.test("queries that block replay are terminated only if the standby does not stream and commits wait", () => {
   const cases = [
     { streaming: false, areCommitsWaiting: true, expected: "unblock_replay" },
     { streaming: false, areCommitsWaiting: false, expected: "idle" },
@@ -297,7 +315,7 @@ Deno.test("queries that block replay are terminated only if the standby does not
   }
 });
 
-Deno.test("a standby that can't stream reports its primary as unreachable (R40)", () => {
+Deno.test("a standby that can't stream reports its primary as unreachable", () => {
   const view = testView(2, { server: standby({ streaming: false, unreachedMs: 9000 }), freeBytes: 1 << 30 });
 
   const { following, trouble } = reportOf(openState(), view);
@@ -306,7 +324,8 @@ Deno.test("a standby that can't stream reports its primary as unreachable (R40)"
   assertEquals(trouble, { kind: "unreached", member: 1 });
 });
 
-Deno.test("a standby without space for a WAL segment does not blame its primary for the lost stream (R40)", () => {
+Deno.test("a standby without space for a WAL segment does not blame its primary for the lost stream", () => {
+  // 1 MB is free, and a segment takes 16 MB.
   const view = testView(2, { server: standby({ streaming: false, unreachedMs: 9000 }), freeBytes: 1 << 20 });
 
   const { following, trouble } = reportOf(openState(), view);
@@ -323,6 +342,7 @@ function afterFailoverWith(ids: readonly number[]): ClusterState {
 }
 
 Deno.test("a former primary gives clients 300 ms to reconnect before it starts", () => {
+  // `phaseMs` is the time since the epoch opened. Node 3 took part in the failover, and can confirm commits.
   const state = afterFailoverWith([2, 3]);
 
   assertEquals(nextStepKind(state, testView(1, { server: STOPPED, phaseMs: 0 })), "idle");

@@ -5,6 +5,8 @@
 // how many of which standbys must confirm a commit. A pledge is a node's saved promise to follow no older epoch, and an
 // incarnation is the ID of a data directory. A view is what an agent observes locally. `cutStandby()` is a standby
 // whose WAL receiver is stopped, by default with WAL up to the fork.
+//
+// Numbers such as R29 refer to the rules and traps in docs/internals/rules.md.
 
 import { assertEquals } from "@std/assert";
 import { copy, grantAt, grantedState, rule } from "../../../tests/kits/pg/cluster/state_kit.ts";
@@ -23,8 +25,11 @@ const EPOCH_2_TIMELINE = 3;
 
 /** A standby with WAL that the new primary does not have. */
 const DIVERGED = cutStandby({ endLsn: FORK_LSN + 1, replayLsn: FORK_LSN + 1 });
+
+/** What a rewind or a clone of that standby records as discarded. */
 const DIVERGED_WAL = { sinceLsn: FORK_LSN, mayBeAcknowledged: false };
 
+/** A server that has failed to start again and again, and whose backoff has passed. */
 const CRASH_LOOP = { error: "Permission denied", isRetryDue: true };
 
 /** The saved state of a node that is configured to stream epoch 2 from node 2. */
@@ -44,58 +49,47 @@ const BOTH_STANDBYS = { standbys: [1, 3], required: 1 };
 const ONLY_NODE_1 = { standbys: [1], required: 1 };
 const ONLY_NODE_3 = { standbys: [3], required: 1 };
 
-/** A node as a disconnected standby that has pledged to epoch 2 and rejects clients. */
-function disconnectedView(id: number, patch: ViewPatch): LocalView {
-  return testView(id, {
-    server: cutStandby(),
-    rendered: { hba: "closed" },
-    ...patch,
-    saved: { pledge: 2, upstream: null, ...patch.saved },
-  });
-}
-
 function oldPrimaryView(patch: ViewPatch): LocalView {
   return disconnectedView(1, patch);
 }
 
-/** A stopped server whose WAL files end at `lsn`. If they are short, they end before the data is consistent. */
-function stoppedAt(lsn: number, { isShort } = { isShort: false }): LocalView["server"] {
-  return { kind: "stopped", end: { lsn, timeline: EPOCH_1_TIMELINE, isShort } };
-}
-
-Deno.test("a node whose WAL has diverged is rewound (R29)", () => {
+// R29: a diverged data directory is rewound if possible, and cloned otherwise.
+Deno.test("a node whose WAL has diverged is rewound", () => {
   const step = nextStep(epoch2Open(), oldPrimaryView({ server: DIVERGED }));
 
   assertEquals(step, { kind: "rewind", epoch: 2, source: 2, lost: DIVERGED_WAL });
 });
 
-Deno.test("a diverged node is cloned if pg_rewind can't be used (R29)", () => {
+Deno.test("a diverged node is cloned if pg_rewind can't be used", () => {
   const step = nextStep(epoch2Open(), oldPrimaryView({ server: DIVERGED, canRewind: false }));
 
   assertEquals(step, { kind: "clone", epoch: 2, source: 2, lost: DIVERGED_WAL });
 });
 
-Deno.test("a diverged node is cloned if its rewind has failed in this epoch (R29)", () => {
+Deno.test("a diverged node is cloned if its rewind has failed in this epoch", () => {
+  // `rewindFailed` is the epoch of the last failed rewind.
   const step = nextStep(epoch2Open(), oldPrimaryView({ server: DIVERGED, rewindFailed: 2 }));
 
   assertEquals(step, { kind: "clone", epoch: 2, source: 2, lost: DIVERGED_WAL });
 });
 
-Deno.test("a rewind that failed in an earlier epoch is tried again (R29)", () => {
+Deno.test("a rewind that failed in an earlier epoch is tried again", () => {
   assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ server: DIVERGED, rewindFailed: 1 })), "rewind");
 });
 
-Deno.test("diverged WAL is replayed before it is rewound (R13)", () => {
+Deno.test("diverged WAL is replayed before it is rewound", () => {
+  // pg_rewind would take the replayed position for the end of WAL (R13). This step ends the sessions that block replay.
   const server = cutStandby({ endLsn: 130, replayLsn: FORK_LSN, replayDone: false });
 
   assertEquals(nextStepKind(epoch2Open(BOTH_STANDBYS), oldPrimaryView({ server })), "unblock_replay");
 });
 
-Deno.test("a rewind does not wait for the epoch to open (R21)", () => {
+// R21: this node may be the only standby that the new primary can get, and it needs one to open.
+Deno.test("a rewind does not wait for the epoch to open", () => {
   assertEquals(nextStepKind(grantedState(), oldPrimaryView({ server: DIVERGED })), "rewind");
 });
 
-Deno.test("a rewind waits for the promotion of its source (R21)", () => {
+Deno.test("a rewind waits for the promotion of its source", () => {
   const state = grantedState({ grants: [grantAt(1), grantAt(2, { winner: copy(2), promoted: false })] });
 
   assertEquals(nextStepKind(state, oldPrimaryView({ server: DIVERGED })), "idle");
@@ -104,54 +98,59 @@ Deno.test("a rewind waits for the promotion of its source (R21)", () => {
 /** Node 1 has diverged. Node 2 is promoted, but has not made the checkpoint that pg_rewind needs. */
 const BEFORE_CHECKPOINT = oldPrimaryView({ server: DIVERGED, source: "promoted" });
 
-Deno.test("a rewind waits for the first checkpoint of its source (T17)", () => {
+// T17: before that checkpoint, pg_rewind may wrongly find nothing to do.
+Deno.test("a rewind waits for the first checkpoint of its source", () => {
   for (const state of [grantedState(), epoch2Open(BOTH_STANDBYS)]) {
     assertEquals(nextStep(state, BEFORE_CHECKPOINT), { kind: "await_checkpoint", source: 2 });
   }
 });
 
-Deno.test("a node reports that it awaits the checkpoint until that is done (T17)", () => {
+Deno.test("a node reports that it awaits the checkpoint until that is done", () => {
   const afterCheckpoint = patchView(BEFORE_CHECKPOINT, { source: "checkpointed" });
 
   assertEquals(reportOf(epoch2Open(BOTH_STANDBYS), BEFORE_CHECKPOINT).awaitsCheckpoint, true);
   assertEquals(reportOf(epoch2Open(BOTH_STANDBYS), afterCheckpoint).awaitsCheckpoint, undefined);
 });
 
-Deno.test("a node that awaits the checkpoint keeps its WAL position for the next failover (R2, R12)", () => {
+// R2, R12: a failover needs the positions of enough standbys.
+Deno.test("a node that awaits the checkpoint keeps its WAL position for the next failover", () => {
   const { state, position } = reportOf(epoch2Open(BOTH_STANDBYS), BEFORE_CHECKPOINT);
 
   assertEquals(state, "running");
   assertEquals(position, { epoch: 1, lsn: FORK_LSN + 1 });
 });
 
+// R38: never destroy what may be the only good copy. A failover that relied on the old primary's WAL may have missed
+// commits if that primary's disk had lost some. A standby with more WAL shows this.
+
 /** Epoch 2 is open. `proof` says whose WAL showed, in the failover, that node 2 has every acknowledged commit. */
 function provenBy(proof: GrantProof): ClusterState {
   return { ...epoch2Open(), grants: [grantAt(1), grantAt(2, { winner: copy(2), proof })] };
 }
 
-Deno.test("a standby's diverged WAL is rewound as unacknowledged after a failover that standbys proved (R38)", () => {
+Deno.test("a standby's diverged WAL is rewound as unacknowledged after a failover that standbys proved", () => {
   const step = nextStep(provenBy("standbys"), disconnectedView(3, { server: DIVERGED }));
 
   assertEquals(step, { kind: "rewind", epoch: 2, source: 2, lost: { sinceLsn: FORK_LSN, mayBeAcknowledged: false } });
 });
 
-Deno.test("a standby's diverged WAL is rewound as possibly acknowledged after an unproven failover (R38)", () => {
+Deno.test("a standby's diverged WAL is rewound as possibly acknowledged after an unproven failover", () => {
   const step = nextStep(provenBy("none"), disconnectedView(3, { server: DIVERGED }));
 
   assertEquals(step, { kind: "rewind", epoch: 2, source: 2, lost: { sinceLsn: FORK_LSN, mayBeAcknowledged: true } });
 });
 
-Deno.test("a standby is kept if it has WAL that the old primary has lost, which may be commits (R38)", () => {
+Deno.test("a standby is kept if it has WAL that the old primary has lost, which may be commits", () => {
   assertEquals(nextStepKind(provenBy("primary"), disconnectedView(3, { server: DIVERGED })), "keep");
 });
 
-Deno.test("a standby with WAL that the old primary lost is kept even if it does not start (R38)", () => {
+Deno.test("a standby with WAL that the old primary lost is kept even if it does not start", () => {
   const view = disconnectedView(3, { server: stoppedAt(FORK_LSN + 1), failedStarts: 5, crashLoop: CRASH_LOOP });
 
   assertEquals(nextStepKind(provenBy("primary"), view), "keep");
 });
 
-Deno.test("a standby with WAL that the old primary lost is cloned on request (R38)", () => {
+Deno.test("a standby with WAL that the old primary lost is cloned on request", () => {
   const view = disconnectedView(3, { server: DIVERGED, reinit: "keep_old_data" });
 
   assertEquals(nextStepKind(provenBy("primary"), view), "clone");
@@ -161,27 +160,27 @@ Deno.test("a standby with WAL that the old primary lost is cloned on request (R3
 const STARTING = { kind: "starting" } as const;
 const REWOUND = { upstream: { id: 2, epoch: 2 }, rewound: 2 };
 
-/** Node 2 as the upstream, under an `application_name` that no sync rule counts. */
+/** Node 2 as the upstream. With epoch 0 in its `application_name`, no sync rule counts the standby. */
 const UNCOUNTED_STREAM = { hba: "closed", upstream: { id: 2, epoch: 0 } } as const;
 
-Deno.test("a starting server is given an upstream only if it was rewound (R29)", () => {
+Deno.test("a starting server is given an upstream only if it was rewound", () => {
   assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ server: STARTING, saved: { rewound: 0 } })), "idle");
   assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ server: STARTING, saved: { rewound: 2 } })), "recover_from");
 });
 
-Deno.test("a rewound server is given its upstream again if that was saved but not configured (R29)", () => {
+Deno.test("a rewound server is given its upstream again if that was saved but not configured", () => {
   const view = oldPrimaryView({ server: STARTING, saved: REWOUND, rendered: { hba: "closed", upstream: null } });
 
   assertEquals(nextStepKind(epoch2Open(), view), "recover_from");
 });
 
-Deno.test("a rewound server streams without confirming commits until it is consistent (R29)", () => {
+Deno.test("a rewound server streams without confirming commits until it is consistent", () => {
   const view = oldPrimaryView({ server: STARTING, saved: REWOUND, rendered: UNCOUNTED_STREAM });
 
   assertEquals(nextStepKind(epoch2Open(), view), "idle");
 });
 
-Deno.test("a rewound server reconnects as a regular standby once it is consistent (R29)", () => {
+Deno.test("a rewound server reconnects as a regular standby once it is consistent", () => {
   const view = oldPrimaryView({
     server: cutStandby({ receiver: true, streaming: true, timeline: EPOCH_2_TIMELINE }),
     saved: { ...FOLLOWING, rewound: 0 },
@@ -191,23 +190,25 @@ Deno.test("a rewound server reconnects as a regular standby once it is consisten
   assertEquals(nextStepKind(epoch2Open(), view), "follow");
 });
 
-Deno.test("an inconsistent server that was rewound to an earlier primary is cloned (R29)", () => {
+Deno.test("an inconsistent server that was rewound to an earlier primary is cloned", () => {
+  // To become consistent it needs WAL from the primary of epoch 1, which has been replaced.
   assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ server: STARTING, saved: { rewound: 1 } })), "clone");
 });
 
-Deno.test("a former primary whose WAL ends before the fork has lost WAL, and is cloned (R38)", () => {
+Deno.test("a former primary whose WAL ends before the fork has lost WAL, and is cloned", () => {
   const server = cutStandby({ endLsn: FORK_LSN - 1, replayLsn: FORK_LSN - 1 });
 
   assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ server })), "clone");
 });
 
-Deno.test("a node whose epoch is older than all recorded ones has no known fork, and is cloned (R29)", () => {
+Deno.test("a node whose epoch is older than all recorded ones has no known fork, and is cloned", () => {
   const view = oldPrimaryView({ server: cutStandby({ endLsn: 50, replayLsn: 50 }), saved: { epoch: 0 } });
 
   assertEquals(nextStep(epoch2Open(), view), { kind: "clone", epoch: 2, source: 2, lost: null });
 });
 
-Deno.test("a node on a timeline that it was never told to follow is cloned (R14, T27)", () => {
+Deno.test("a node on a timeline that it was never told to follow is cloned", () => {
+  // Its data is of epoch 1, so a later timeline comes from a promotion outside pgraft (R14, T27).
   for (const timeline of [EPOCH_2_TIMELINE, EPOCH_2_TIMELINE + 1]) {
     const view = oldPrimaryView({ server: cutStandby({ timeline }) });
 
@@ -221,12 +222,13 @@ function oldTimelineView(patch: Partial<StandbyServer>): LocalView {
   return testView(3, { server, saved: FOLLOWING });
 }
 
-Deno.test("a standby is cloned if WAL beyond the fork keeps it on the old timeline (R17)", () => {
+// R17: each epoch has its own timeline, which PostgreSQL cannot switch to once it is past the fork.
+Deno.test("a standby is cloned if WAL beyond the fork keeps it on the old timeline", () => {
   assertEquals(nextStepKind(epoch2Open(), oldTimelineView({ endLsn: FORK_LSN })), "idle");
   assertEquals(nextStepKind(epoch2Open(), oldTimelineView({ endLsn: FORK_LSN + 1 })), "clone");
 });
 
-Deno.test("a standby on the old timeline is not cloned while the end of its WAL is uncertain (R17)", () => {
+Deno.test("a standby on the old timeline is not cloned while the end of its WAL is uncertain", () => {
   assertEquals(nextStepKind(epoch2Open(), oldTimelineView({ endLsn: FORK_LSN + 1, isEndKnown: false })), "idle");
   assertEquals(nextStepKind(epoch2Open(), oldTimelineView({ endLsn: FORK_LSN + 1, streaming: true })), "idle");
 });
@@ -238,27 +240,27 @@ const RAN_AS_PRIMARY = disconnectedView(3, {
   saved: { isStandby: true },
 });
 
-Deno.test("a standby that ran as a primary reports no WAL position (R14)", () => {
+Deno.test("a standby that ran as a primary reports no WAL position", () => {
   assertEquals(reportOf(epoch2Open(), RAN_AS_PRIMARY).position, null);
 });
 
-Deno.test("a standby that ran as a primary is not started by a new agent, which would erase the evidence (R14)", () => {
+Deno.test("a standby that ran as a primary is not started by a new agent, which would erase the evidence", () => {
   const { steps } = plan(epoch2Open(), { ...RAN_AS_PRIMARY, standing: "unconfirmed", isFirst: true });
 
   assertEquals(steps[0].kind, "idle");
 });
 
-Deno.test("a standby that ran as a primary is marked as belonging to no epoch (R14)", () => {
+Deno.test("a standby that ran as a primary is marked as belonging to no epoch", () => {
   assertEquals(nextStep(epoch2Open(), RAN_AS_PRIMARY), { kind: "own", epoch: UNGRANTED });
 });
 
-Deno.test("a data directory that belongs to no epoch is cloned (R14)", () => {
+Deno.test("a data directory that belongs to no epoch is cloned", () => {
   const view = disconnectedView(3, { data: RAN_AS_PRIMARY.data, saved: { epoch: UNGRANTED } });
 
   assertEquals(nextStepKind(epoch2Open(), view), "clone");
 });
 
-/** A stopped node 1, and its next step. */
+/** A stopped node 1, and its next step. Failed starts alone justify no clone (R29), but a wiped disk does (R34). */
 const STOPPED_CASES: { name: string; patch: ViewPatch; expected: string }[] = [
   { name: "is cloned if it was wiped", patch: { data: EMPTY, saved: { incarnation: null } }, expected: "clone" },
   { name: "is cloned if it is half written", patch: { data: UNUSABLE }, expected: "clone" },
@@ -278,7 +280,7 @@ const STOPPED_CASES: { name: string; patch: ViewPatch; expected: string }[] = [
 ];
 
 for (const { name, patch, expected } of STOPPED_CASES) {
-  Deno.test(`a stopped data directory ${name} (R29, R34)`, () => {
+  Deno.test(`a stopped data directory ${name}`, () => {
     assertEquals(nextStepKind(epoch2Open(), oldPrimaryView({ server: STOPPED, ...patch })), expected);
   });
 }
@@ -292,7 +294,7 @@ Deno.test("an unusable data directory is cloned unless it is protected, as anoth
   assertEquals(nextStepKind(epoch2Open(), protectedView), "idle");
 });
 
-Deno.test("a clone starts only once the primary has reported its promotion (R4, R12)", () => {
+Deno.test("a clone starts only once the primary has reported its promotion", () => {
   const unheard = oldPrimaryView({ server: DIVERGED, canRewind: false, source: "unheard" });
   const promoted = patchView(unheard, { source: "promoted" });
 
@@ -304,30 +306,32 @@ Deno.test("a clone starts only once the primary has reported its promotion (R4, 
 /** Node 3 needs a clone: its WAL ends at LSN 100, and the primary's begins at 500. */
 const TOO_FAR_BEHIND = testView(3, { server: standby({ streaming: false }), upstreamOldestLsn: 500, saved: FOLLOWING });
 
-Deno.test("a clone waits until the old data directory has left every sync rule (R4)", () => {
+// R4: the old data directory may be the only standby that has some commit.
+Deno.test("a clone waits until the old data directory has left every sync rule", () => {
   assertEquals(nextStepKind(epoch2Open(BOTH_STANDBYS), TOO_FAR_BEHIND), "await_leave");
   assertEquals(nextStepKind(epoch2Open(BOTH_STANDBYS, ONLY_NODE_1), TOO_FAR_BEHIND), "await_leave");
   assertEquals(nextStepKind(epoch2Open(ONLY_NODE_1), TOO_FAR_BEHIND), "clone");
 });
 
-Deno.test("a clone ignores the sync rule before the epoch opens, since no commit was acknowledged (R21)", () => {
+Deno.test("a clone ignores the sync rule before the epoch opens, since no commit was acknowledged", () => {
   assertEquals(nextStepKind(grantedState(), TOO_FAR_BEHIND), "clone");
 });
 
-Deno.test("a clone ignores an older sync rule if the newest can't be met without the clone (R4)", () => {
+Deno.test("a clone ignores an older sync rule if the newest can't be met without the clone", () => {
+  // The newest rule requires a standby and names none, so the older one would never be retired.
   const state = epoch2Open(ONLY_NODE_1, { standbys: [], required: 1 });
 
   assertEquals(nextStepKind(state, oldPrimaryView({ data: EMPTY, server: STOPPED })), "clone");
 });
 
-Deno.test("a clone waits for an older sync rule to be retired if the newest can be met (R4)", () => {
+Deno.test("a clone waits for an older sync rule to be retired if the newest can be met", () => {
   const view = oldPrimaryView({ data: EMPTY, server: STOPPED });
 
   assertEquals(nextStepKind(epoch2Open(ONLY_NODE_1, { standbys: [], required: 0 }), view), "await_leave");
   assertEquals(nextStepKind(epoch2Open(ONLY_NODE_1, ONLY_NODE_3), view), "await_leave");
 });
 
-Deno.test("a clone waits while the newest sync rule names the old data directory, even if it can't be met (R4)", () => {
+Deno.test("a clone waits while the newest sync rule names the old data directory, even if it can't be met", () => {
   const state = epoch2Open(ONLY_NODE_1, { standbys: [1], required: 2 });
 
   assertEquals(nextStepKind(state, oldPrimaryView({ data: EMPTY, server: STOPPED })), "await_leave");
@@ -335,14 +339,14 @@ Deno.test("a clone waits while the newest sync rule names the old data directory
 
 // A reinit is a clone that an operator has requested.
 
-Deno.test("a reinit waits for the epoch to open, because the new primary may need this standby (R21)", () => {
+Deno.test("a reinit waits for the epoch to open, because the new primary may need this standby", () => {
   const view = oldPrimaryView({ reinit: "keep_old_data" });
 
   assertEquals(nextStepKind(grantedState(), view), "follow");
   assertEquals(nextStepKind(epoch2Open(), view), "clone");
 });
 
-Deno.test("a reinit does not wait for the epoch to open if the standby can't stream without it (R21)", () => {
+Deno.test("a reinit does not wait for the epoch to open if the standby can't stream without it", () => {
   const crashing = oldPrimaryView({ reinit: "keep_old_data", crashLoop: CRASH_LOOP });
   const afterFailedJob = oldPrimaryView({ reinit: "keep_old_data", jobFailure: "No connection" });
 
@@ -362,34 +366,50 @@ function stepAfterDiscardRequest(patch: ViewPatch, state = epoch2Open(BOTH_STAND
   return step.kind === "clone" && step.discards ? "discard" : step.kind;
 }
 
-Deno.test("reinit --discard deletes data whose WAL the primary has (R4)", () => {
+Deno.test("reinit --discard deletes data whose WAL the primary has", () => {
+  // Node 1 has either followed epoch 2, or its WAL ends at the fork.
   assertEquals(stepAfterDiscardRequest(IN_EPOCH_2), "discard");
   assertEquals(stepAfterDiscardRequest({ server: stoppedAt(FORK_LSN), failedStarts: 1 }), "discard");
 });
 
-Deno.test("reinit --discard resumes a deletion that a crash has interrupted (R4)", () => {
+Deno.test("reinit --discard resumes a deletion that a crash has interrupted", () => {
   assertEquals(stepAfterDiscardRequest({ data: EMPTY }), "discard");
 });
 
-Deno.test("a reinit without --discard keeps the old data (R4)", () => {
+Deno.test("a reinit without --discard keeps the old data", () => {
   assertEquals(stepAfterDiscardRequest({ ...IN_EPOCH_2, reinit: "keep_old_data" }), "clone");
 });
 
-Deno.test("reinit --discard keeps data that may have WAL which the primary lacks (R4)", () => {
+Deno.test("reinit --discard keeps data that may have WAL which the primary lacks", () => {
   assertEquals(stepAfterDiscardRequest({ server: stoppedAt(FORK_LSN + 1) }), "clone", "it has diverged");
   assertEquals(stepAfterDiscardRequest({ server: STOPPED }), "clone", "the end of its WAL is unknown");
   assertEquals(stepAfterDiscardRequest({ ...IN_EPOCH_2, data: UNUSABLE }), "clone", "it can't be read");
   assertEquals(stepAfterDiscardRequest({ saved: { epoch: UNGRANTED } }), "clone", "it was promoted by hand");
 });
 
-Deno.test("reinit --discard keeps the old data before the epoch opens (R4)", () => {
+Deno.test("reinit --discard keeps the old data before the epoch opens", () => {
   assertEquals(stepAfterDiscardRequest({ ...IN_EPOCH_2, crashLoop: CRASH_LOOP }, grantedState()), "clone");
 });
 
-Deno.test("reinit --discard waits while the primary does not report (R4)", () => {
+Deno.test("reinit --discard waits while the primary does not report", () => {
   assertEquals(stepAfterDiscardRequest({ ...IN_EPOCH_2, source: "unheard" }), "idle");
 });
 
-Deno.test("reinit --discard waits while the newest sync rule names the data directory (R4)", () => {
+Deno.test("reinit --discard waits while the newest sync rule names the data directory", () => {
   assertEquals(stepAfterDiscardRequest(IN_EPOCH_2, epoch2Open(BOTH_STANDBYS)), "await_leave");
 });
+
+/** A node as a disconnected standby that has pledged to epoch 2 and rejects clients. */
+function disconnectedView(id: number, patch: ViewPatch): LocalView {
+  return testView(id, {
+    server: cutStandby(),
+    rendered: { hba: "closed" },
+    ...patch,
+    saved: { pledge: 2, upstream: null, ...patch.saved },
+  });
+}
+
+/** A stopped server whose WAL files end at `lsn`. If they are short, they end before the data is consistent. */
+function stoppedAt(lsn: number, { isShort } = { isShort: false }): LocalView["server"] {
+  return { kind: "stopped", end: { lsn, timeline: EPOCH_1_TIMELINE, isShort } };
+}

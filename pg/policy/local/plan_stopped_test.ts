@@ -26,5 +26,6 @@ Deno.test("a stopped node starts when its maintenance ends", () => {
 });
 
 Deno.test("the cluster refuses to stop a second node", () => {
+  // Commits need one of the two standbys. `applyRefused()` throws if the command is accepted.
   applyRefused(NODE_2_STOPPED, { ...MAINTENANCE, id: 3, stopped: true });
 });

@@ -1,11 +1,12 @@
 // Tests the steps by which the winner of a failover becomes the primary.
 //
 // An epoch is the term of one primary. In a failover, each node pledges to follow no older epoch, and seals: it stops
-// receiving WAL. The next epoch is then granted to one node, here node 2. It promotes, passes the barrier (one commit
-// that a standby confirms under the sync rule, `synchronous_standby_names`), and opens to clients.
+// receiving WAL (R12). The next epoch is then granted to one node, here node 2. It promotes (R19), passes the barrier
+// (one commit that a standby confirms under the sync rule, `synchronous_standby_names`), and opens to clients (R20).
 //
 // A view is what an agent observes locally, and `cutStandby()` is a standby whose WAL receiver is stopped. `runPlan()`
-// simulates an agent's steps until it is idle.
+// simulates an agent's steps until it is idle. Numbers such as R19 refer to the rules and traps in
+// docs/internals/rules.md.
 
 import { assertEquals, assertNotEquals } from "@std/assert";
 import {
@@ -41,7 +42,7 @@ const READY = testView(2, {
   saved: { pledge: 2, upstream: null, epoch: 2 },
 });
 
-Deno.test("a winning standby closes and finishes replay before it promotes (R12, R19, R20)", () => {
+Deno.test("a winning standby closes and finishes replay before it promotes", () => {
   const server = standby({ endLsn: 100, replayLsn: 80, replayDone: false, sessions: 2 });
 
   const sealing = runPlan(sealingState(), testView(2, { server, slots: [] }));
@@ -61,10 +62,11 @@ Deno.test("a winning standby closes and finishes replay before it promotes (R12,
     "open",
   ]);
   assertEquals(takeover.state.phase, { kind: "open", epoch: 2, switchover: null });
-  assertEquals(takeover.state.rules.map(({ number }) => number), [2]);
+  assertEquals(takeover.state.rules.map(({ number }) => number), [2], "the opening has retired sync rule 1");
 });
 
-Deno.test("an old primary that wins restarts as a standby and promotes anew (R16, R24)", () => {
+// R16, R24: it may win like any node, but never simply continues.
+Deno.test("an old primary that wins restarts as a standby and promotes anew", () => {
   const grantToNode1 = grantCommand({
     winner: copy(1),
     standbys: [copy(2), copy(3)],
@@ -92,8 +94,9 @@ function afterAgentRestart(view: LocalView): LocalView {
   return patchView(view, { rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] });
 }
 
-Deno.test("a takeover completes whichever step the agent restarts before (R15)", () => {
-  const maxSteps = 30;
+// R15: what an agent has promised is on disk, and it reads the rest from the cluster.
+Deno.test("a takeover completes whichever step the agent restarts before", () => {
+  const maxSteps = 30; // Only a guard against an endless loop.
   let state = GRANTED;
   let view = testView(2, {
     server: cutStandby({ replayLsn: 80, replayDone: false }),
@@ -108,6 +111,7 @@ Deno.test("a takeover completes whichever step the agent restarts before (R15)",
     const resumed = runPlan(state, afterAgentRestart(view));
     assertEquals(resumed.state.phase.kind, "open", `after a restart before ${step.kind}`);
 
+    // Go on without the restart: apply the step to the cluster and to the node.
     state = committed(state, view, step);
     view = effectOf(view, step);
   }
@@ -115,10 +119,11 @@ Deno.test("a takeover completes whichever step the agent restarts before (R15)",
   assertEquals(state.phase.kind, "open");
 });
 
-Deno.test("a prepared winner promotes to the granted timeline (R19)", () => {
+Deno.test("a prepared winner promotes to the granted timeline", () => {
   assertEquals(nextStep(GRANTED, READY), { kind: "promote", timeline: EPOCH_2_TIMELINE });
 });
 
+// Each case undoes one thing in `READY`. Replay is among them because a node seals before it has replayed (R13).
 const PRECONDITIONS: { name: string; unmet: ViewPatch; step: string }[] = [
   { name: "removes its saved upstream", unmet: { saved: { upstream: { id: 1, epoch: 1 } } }, step: "cut_upstream" },
   { name: "stops its WAL receiver", unmet: { server: cutStandby({ receiver: true }) }, step: "cut_upstream" },
@@ -131,22 +136,25 @@ const PRECONDITIONS: { name: string; unmet: ViewPatch; step: string }[] = [
 ];
 
 for (const { name, unmet, step } of PRECONDITIONS) {
-  Deno.test(`a winner ${name} before it promotes (R13, R19)`, () => {
+  Deno.test(`a winner ${name} before it promotes`, () => {
     assertEquals(nextStepKind(GRANTED, patchView(READY, unmet)), step);
   });
 }
 
-Deno.test("a failure to create slots does not hold up the promotion (T23)", () => {
+// T23: a missing slot only delays a standby.
+Deno.test("a failure to create slots does not hold up the promotion", () => {
   assertNotEquals(nextStepKind(GRANTED, patchView(READY, { slots: [], failedSteps: 1 })), "set_slots");
 });
 
-Deno.test("a winner that is a standby again after an unrecorded promotion does not promote twice (R17, R24)", () => {
+Deno.test("a winner that is a standby again after an unrecorded promotion does not promote twice", () => {
+  // It is already on the granted timeline, which a second promotion must not reuse (R17).
   const view = patchView(READY, { server: cutStandby({ timeline: EPOCH_2_TIMELINE }) });
 
   assertEquals(nextStepKind(GRANTED, view), "idle");
 });
 
-Deno.test("a winner that fails between its promotion and its opening does not resume its takeover (R21, R24)", () => {
+// R21, R24: it waits for the next failover, like any primary that has stopped.
+Deno.test("a winner that fails between its promotion and its opening does not resume its takeover", () => {
   assertEquals(nextStepKind(grantedState(), patchView(READY, { server: cutStandby() })), "idle");
   assertEquals(nextStepKind(grantedState(), patchView(READY, { server: { kind: "hung", detail: "" } })), "idle");
 });
@@ -155,11 +163,11 @@ function appliesParameters(state: ClusterState, view: LocalView): boolean {
   return plan(state, view).deferred.some(({ kind }) => kind === "apply_parameters");
 }
 
-Deno.test("a winner does not apply changed parameters between tries to promote (R21)", () => {
+Deno.test("a winner does not apply changed parameters between tries to promote", () => {
   assertEquals(appliesParameters(GRANTED, patchView(READY, { failedSteps: 1 })), false);
 });
 
-Deno.test("a winner applies changed parameters only after its barrier has failed, which they may fix (R21)", () => {
+Deno.test("a winner applies changed parameters only after its barrier has failed, which they may fix", () => {
   const beforeBarrier = effectOf(READY, { kind: "promote", timeline: EPOCH_2_TIMELINE });
 
   assertEquals(appliesParameters(PROMOTED, beforeBarrier), false);

@@ -3,6 +3,9 @@
 // The cluster appoints one bootstrap node to do that, in numbered attempts. A view is what a node's agent observes
 // locally. Its `saved` state has the incarnation (the ID of a complete data directory), the attempt in which the node
 // created a database, and the system identifier of one that it began to adopt.
+//
+// A cluster is bootstrapped only once, and a node that loses the race moves its own database aside (rule R34 in
+// docs/internals/rules.md).
 
 import { assertEquals } from "@std/assert";
 import { bootstrapCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
@@ -49,55 +52,59 @@ function adoptingNode(id: number, patch: ViewPatch = {}): LocalView {
   return newNode(id, { data, adopts: true, ...patch, saved: { pledge: 0, ...patch.saved } });
 }
 
+/** An adoption is complete once the data directory has an incarnation. Its value is arbitrary. */
 const ADOPTION_DONE = { saved: { adopted: DATABASE.systemId, incarnation: 10 } };
 
-Deno.test("a node waits until a bootstrap node is appointed (R34)", () => {
+Deno.test("a node waits until a bootstrap node is appointed", () => {
   assertEquals(nextStepKind(EMPTY_STATE, testView(1)), "idle");
 });
 
-Deno.test("only the bootstrap node creates a database (R34)", () => {
+Deno.test("only the bootstrap node creates a database", () => {
   assertEquals(nextStep(THIRD_ATTEMPT, newNode(1)), { kind: "initialize", attempt: 3 });
   assertEquals(nextStepKind(THIRD_ATTEMPT, newNode(2)), "idle");
 });
 
-Deno.test("the bootstrap node waits while initdb runs (R34)", () => {
+Deno.test("the bootstrap node waits while initdb runs", () => {
   assertEquals(nextStepKind(THIRD_ATTEMPT, newNode(1, { job: { kind: "initialize", epoch: 0 } })), "idle");
 });
 
-Deno.test("the bootstrap node announces a database that it created in an earlier attempt (R34)", () => {
+Deno.test("the bootstrap node announces a database that it created in an earlier attempt", () => {
   const view = newNode(1, { data: DATABASE, saved: { bootstrapAttempt: 1, incarnation: 10 } });
 
   assertEquals(nextStep(THIRD_ATTEMPT, view), { kind: "announce_bootstrap", attempt: 3 });
 });
 
-Deno.test("the bootstrap node does not touch files that it did not create (R34)", () => {
+Deno.test("the bootstrap node does not touch files that it did not create", () => {
   assertEquals(nextStepKind(THIRD_ATTEMPT, newNode(1, { data: DATABASE })), "idle");
   assertEquals(nextStepKind(THIRD_ATTEMPT, newNode(1, { data: UNUSABLE })), "idle");
 });
 
-Deno.test("only the bootstrap node adopts its database (R34)", () => {
+Deno.test("only the bootstrap node adopts its database", () => {
   assertEquals(nextStep(THIRD_ATTEMPT, adoptingNode(1)), { kind: "adopt", attempt: 3 });
   assertEquals(nextStepKind(THIRD_ATTEMPT, adoptingNode(2)), "idle");
 });
 
-Deno.test("an interrupted adoption resumes (R34)", () => {
+Deno.test("an interrupted adoption resumes", () => {
   assertEquals(nextStepKind(THIRD_ATTEMPT, adoptingNode(1, { saved: { adopted: DATABASE.systemId } })), "adopt");
 });
 
-Deno.test("a completed adoption is announced (R34)", () => {
+Deno.test("a completed adoption is announced", () => {
   assertEquals(nextStep(THIRD_ATTEMPT, adoptingNode(1, ADOPTION_DONE)), { kind: "announce_bootstrap", attempt: 3 });
 });
 
-Deno.test("an adopted database is left alone if the node restarts without the request to adopt it (R34)", () => {
+Deno.test("an adopted database is left alone if the node restarts without the request to adopt it", () => {
   assertEquals(nextStepKind(THIRD_ATTEMPT, adoptingNode(1, { ...ADOPTION_DONE, adopts: false })), "idle");
 });
 
-Deno.test("an adopted database is left alone if another one has become the cluster's (R34)", () => {
+Deno.test("an adopted database is left alone if another one has become the cluster's", () => {
   assertEquals(nextStepKind(openState(), adoptingNode(3, ADOPTION_DONE)), "idle");
 });
 
-Deno.test("the bootstrap node promotes, but admits no client before it has synchronous standbys (R6, R34)", () => {
-  const announced = applyAccepted(bootstrapping({ attempt: 1 }), bootstrapCommand(1, 1));
+Deno.test("the bootstrap node promotes, but admits no client before it has synchronous standbys", () => {
+  // With two nodes, each commit needs one standby (R6), and node 2 has no data yet.
+  const bootstrapNode = 1;
+  const attempt = 1;
+  const announced = applyAccepted(bootstrapping({ attempt }), bootstrapCommand(bootstrapNode, attempt));
   const view = testView(1, {
     data: { kind: "present", systemId: "7000", timeline: 1, shutdownLsn: 1 },
     server: STOPPED,
@@ -115,7 +122,7 @@ Deno.test("the bootstrap node promotes, but admits no client before it has synch
 /** A cluster that has its database: in normal operation, and in the two phases of a failover. */
 const RUNNING_STATES = [openState(), sealingState(), grantedState()];
 
-Deno.test("a node moves aside the database of its own superseded bootstrap, once it has stopped it (R34)", () => {
+Deno.test("a node moves aside the database of its own superseded bootstrap, once it has stopped it", () => {
   const created = { data: DATABASE, saved: { pledge: 2, bootstrapAttempt: 1 } };
 
   for (const state of RUNNING_STATES) {
@@ -124,7 +131,8 @@ Deno.test("a node moves aside the database of its own superseded bootstrap, once
   }
 });
 
-Deno.test("a node never touches another cluster's database that it did not create (R34)", () => {
+Deno.test("a node never touches another cluster's database that it did not create", () => {
+  // A `bootstrapAttempt` of 0 means that the node has never created a database.
   const foreign = { data: DATABASE, saved: { pledge: 2, bootstrapAttempt: 0 } };
 
   for (const state of RUNNING_STATES) {

@@ -3,6 +3,8 @@
 // An epoch is the term of one primary. In `openState()`, node 1 is the primary of epoch 1. `sealingState()` and
 // `grantedState()` are a failover before and after node 2 has won. A view is what an agent observes locally: by default
 // a standby that streams. `cutStandby()` is a standby whose WAL receiver is stopped. A reinit is a requested clone.
+//
+// Numbers such as R15 refer to the rules and traps in docs/internals/rules.md.
 
 import { assertEquals } from "@std/assert";
 import {
@@ -51,12 +53,13 @@ function withTask(state: ClusterState, kind: "reinit" | "restart"): ClusterState
 // A restarted agent is "unconfirmed" until the Raft leader has confirmed that its state is current, and "leaderless" if
 // that has failed.
 
-Deno.test("an agent with an unconfirmed state leaves a running server alone (R15)", () => {
+// R15: acting on an outdated state could reconnect a standby to a replaced primary.
+Deno.test("an agent with an unconfirmed state leaves a running server alone", () => {
   assertEquals(allKindsOf(openState(), testView(2, { standing: "unconfirmed", server: cutStandby() })), ["idle"]);
   assertEquals(allKindsOf(openState(), primaryTestView({ standing: "unconfirmed" })), ["idle"]);
 });
 
-Deno.test("an agent with an unconfirmed state starts a standby only in its first round (R15)", () => {
+Deno.test("an agent with an unconfirmed state starts a standby only in its first round", () => {
   const firstRound = testView(2, { standing: "unconfirmed", server: STOPPED, isFirst: true });
   const laterRound = testView(2, { standing: "leaderless", server: STOPPED });
 
@@ -64,11 +67,13 @@ Deno.test("an agent with an unconfirmed state starts a standby only in its first
   assertEquals(allKindsOf(openState(), laterRound), ["idle"]);
 });
 
-Deno.test("a leaderless primary keeps the guard process that stops it if its agent dies (R8)", () => {
+// R8: without an agent, a replaced primary would keep serving stale reads.
+Deno.test("a leaderless primary keeps the guard process that stops it if its agent dies", () => {
   assertEquals(allKindsOf(openState(), primaryTestView({ standing: "leaderless" })), ["hold_guard", "idle"]);
 });
 
-Deno.test("a leaderless primary rejects clients after 7 s without a leader or a standby (R28)", () => {
+// R28: that is `failover_timeout`, here 5 s, and two election timeouts of 1 s.
+Deno.test("a leaderless primary rejects clients after 7 s without a leader or a standby", () => {
   const view = primaryTestView({ standing: "leaderless", sinceLeaderContactMs: 7000, unacknowledgedMs: 7000 });
 
   assertEquals(allKindsOf(openState(), view), ["hold_guard", "close"]);
@@ -96,14 +101,16 @@ Deno.test("a winner promotes in the round that sets its synchronous standbys onl
   assertEquals(mainKindsOf(granted, replaying), ["set_rule"]);
 });
 
-Deno.test("a standby that was promoted by hand is marked and stopped in the same round (R33)", () => {
+// R33: it would be a second primary.
+Deno.test("a standby that was promoted by hand is marked and stopped in the same round", () => {
   const view = testView(2, { server: primaryServer({ timeline: 3 }) });
 
   // The step "own" saves that the data belongs to no epoch.
   assertEquals(mainKindsOf(openState(), view), ["own", "stop"]);
 });
 
-Deno.test("data that a clone has replaced is deleted only once the clone streams (R29)", () => {
+// R29: until then the clone has not proved to be usable.
+Deno.test("data that a clone has replaced is deleted only once the clone streams", () => {
   const connecting = testView(2, { mayHaveOldData: true, server: standby({ streaming: false }) });
   const streaming = testView(2, { mayHaveOldData: true });
 
@@ -111,17 +118,20 @@ Deno.test("data that a clone has replaced is deleted only once the clone streams
   assertEquals(isPlanned("drop_old_data", openState(), streaming), true);
 });
 
-Deno.test("replaced data is not deleted while a clone runs (R29)", () => {
+Deno.test("replaced data is not deleted while a clone runs", () => {
   const view = testView(2, { mayHaveOldData: true, job: { kind: "clone", epoch: 1 } });
 
   assertEquals(isPlanned("drop_old_data", openState(), view), false);
 });
 
-Deno.test("a standby is restarted if replay has paused for a setting below the primary's (T30)", () => {
+// T30: PostgreSQL requires such settings to be at least as high as the primary's.
+Deno.test("a standby is restarted if replay has paused for a setting below the primary's", () => {
   const view = testView(2, { server: standby({ pausedFor: ["max_connections"] }) });
 
   assertEquals(mainKindsOf(openState(), view), ["stop"]);
 });
+
+// A standby is stuck if it does not stream although its primary is up, as after it has received invalid WAL.
 
 Deno.test("a standby is restarted once it has been stuck for 3 s", () => {
   assertEquals(mainKindsOf(openState(), testView(2, { stuckMs: 2999, noProgressMs: 3000 })), ["idle"]);
@@ -138,7 +148,8 @@ Deno.test("a stuck standby is restarted only once per epoch", () => {
   assertEquals(mainKindsOf(openState(), view), ["idle"]);
 });
 
-Deno.test("manually paused replay is resumed only if the standby does not stream (T37)", () => {
+// T37: a standby with paused replay cannot change its upstream.
+Deno.test("manually paused replay is resumed only if the standby does not stream", () => {
   // A pause that no setting has caused is a manual one.
   const streaming = testView(2, { server: standby({ pausedFor: [], streaming: true }) });
   const disconnected = testView(2, { server: standby({ pausedFor: [], streaming: false }) });
@@ -147,14 +158,16 @@ Deno.test("manually paused replay is resumed only if the standby does not stream
   assertEquals(isPlanned("resume_replay", openState(), disconnected), true);
 });
 
-Deno.test("a standby reconnects a stream that has been blocked for half of the 5 s failover_timeout (R40)", () => {
+// R40: it must try a new connection well before the primary is blamed.
+Deno.test("a standby reconnects a stream that has been blocked for half of the 5 s failover_timeout", () => {
   const blockedFor = (blockedMs: number) => testView(2, { server: standby({ blockedMs }) });
 
   assertEquals(isPlanned("reconnect_stream", openState(), blockedFor(2499)), false);
   assertEquals(isPlanned("reconnect_stream", openState(), blockedFor(2500)), true);
 });
 
-Deno.test("an empty node takes up a pending reinit before it clones, so that it does not clone twice (R21)", () => {
+// R21: a clone also runs during a failover, because the new primary may need this standby.
+Deno.test("an empty node takes up a pending reinit before it clones, so that it does not clone twice", () => {
   const beforeTask = testView(3, { data: EMPTY, server: STOPPED });
   const inTask = testView(3, { data: EMPTY, server: STOPPED, startedTask: TASK_NUMBER });
 

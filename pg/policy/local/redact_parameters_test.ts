@@ -28,12 +28,14 @@ Deno.test("redactParameterValues() removes the values of all versions, even if o
 });
 
 Deno.test("redactParameterValues() keeps a value that is too short to be a secret", () => {
+  // Values are removed from six characters on. A shorter one could match part of any word.
   const state = configuredWith({ work_mem: "4MB" });
 
   assertEquals(redactParameterValues(state, "4MB is too much"), "4MB is too much");
 });
 
 Deno.test("redactParameterValues() keeps the name of a preloaded library", () => {
+  // It is no secret, and tells the operator which package to install.
   const state = configuredWith({ shared_preload_libraries: "pgaudit" });
 
   assertEquals(redactParameterValues(state, "could not load pgaudit.so"), "could not load pgaudit.so");

@@ -4,6 +4,8 @@
 // no older epoch. It is sealed once it can receive no more WAL, so that its position is final. An incarnation is the ID
 // of a data directory. A view is what an agent observes locally: by default a standby that streams from node 1, with
 // WAL up to LSN 100. `cutStandby()` is a standby whose WAL receiver is stopped.
+//
+// Numbers such as R12 refer to the rules and traps in docs/internals/rules.md.
 
 import { assertEquals } from "@std/assert";
 import { attemptCommand } from "../../../tests/kits/pg/cluster/command_kit.ts";
@@ -49,31 +51,34 @@ function assertNotSealed(view: LocalView, state = sealingState()): void {
   assertEquals(isSealed(state, view), false);
 }
 
-Deno.test("a standby is sealed once it has pledged and disconnected (R12, T13)", () => {
-  assertSealedAt(sealingView(), 100);
+// R12, T13: a standby that still streamed could confirm commits after it has reported its position.
+Deno.test("a standby is sealed once it has pledged and disconnected", () => {
+  assertSealedAt(sealingView({ server: cutStandby({ endLsn: 100 }) }), 100);
 });
 
-Deno.test("a standby is sealed at the end of its flushed WAL, before it has replayed it (R13)", () => {
+// R13: a standby confirms a commit when it has flushed it.
+Deno.test("a standby is sealed at the end of its flushed WAL, before it has replayed it", () => {
   const server = cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false });
 
   assertSealedAt(sealingView({ server }), 90);
 });
 
-Deno.test("a standby is sealed even if it does not answer queries (R37)", () => {
+// R37: a lock in the WAL can block every login until a promotion, so sealing must need no SQL.
+Deno.test("a standby is sealed even if it does not answer queries", () => {
   const server = cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false, unanswered: "A lock" });
 
   assertSealedAt(sealingView({ server }), 90);
 });
 
-Deno.test("a stopped server is sealed at the end of its WAL files (R12, R37)", () => {
+Deno.test("a stopped server is sealed at the end of its WAL files", () => {
   assertSealedAt(sealingView({ server: { ...STOPPED, end: WAL_END } }), WAL_END.lsn);
 });
 
-Deno.test("a starting server is sealed at the end of its WAL files (R12, R37)", () => {
+Deno.test("a starting server is sealed at the end of its WAL files", () => {
   assertSealedAt(sealingView({ server: { ...STARTING, end: WAL_END } }), WAL_END.lsn);
 });
 
-Deno.test("a node is not sealed outside a failover (R12)", () => {
+Deno.test("a node is not sealed outside a failover", () => {
   assertNotSealed(sealingView(), openState());
 });
 
@@ -104,13 +109,14 @@ const UNSEALED_CASES: Record<string, ViewPatch> = {
 };
 
 for (const [condition, patch] of Object.entries(UNSEALED_CASES)) {
-  Deno.test(`a node is not sealed ${condition} (R12, T13)`, () => {
+  Deno.test(`a node is not sealed ${condition}`, () => {
     assertNotSealed(sealingView(patch));
   });
 }
 
 // Below, the primary of epoch 2 has failed too, while node 3 was being rebuilt to follow it. Node 3 has no WAL
 // position, but can still report the last epoch that it followed: it has confirmed no commit of a later one.
+// That can be enough for the failover to proceed (R2, R29).
 const SECOND_FAILOVER = applyAccepted(
   grantedState({ phase: { kind: "open", epoch: 2, switchover: null } }),
   attemptCommand({ epoch: 3, expected: { kind: "open", epoch: 2 } }),
@@ -118,6 +124,7 @@ const SECOND_FAILOVER = applyAccepted(
 const REWOUND_TO_EPOCH_2 = { epoch: 2, followed: 1, rewound: 2 };
 const BROKEN = { data: UNUSABLE, server: STOPPED };
 
+/** Node 3, which by default has pledged to epoch 3 and disconnected. */
 function rebuildingView(patch: ViewPatch): LocalView {
   return testView(3, { server: cutStandby(), ...patch, saved: { pledge: 3, upstream: null, ...patch.saved } });
 }
@@ -130,8 +137,8 @@ const SEALED_WITHOUT_POSITION: Record<string, ViewPatch> = {
 };
 
 for (const [condition, patch] of Object.entries(SEALED_WITHOUT_POSITION)) {
-  Deno.test(`a node seals with its last epoch instead of a position ${condition} (R2, R12, R29)`, () => {
-    const view = rebuildingView(patch);
+  Deno.test(`a node seals with its last epoch instead of a position ${condition}`, () => {
+    const view = rebuildingView({ ...patch, saved: { followed: 1, incarnation: 30, ...patch.saved } });
 
     const report = reportOf(SECOND_FAILOVER, view);
 
@@ -156,18 +163,19 @@ const UNSEALED_WITHOUT_POSITION: Record<string, ViewPatch> = {
 };
 
 for (const [condition, patch] of Object.entries(UNSEALED_WITHOUT_POSITION)) {
-  Deno.test(`a node without a position is not sealed ${condition} (R2, R12, R29)`, () => {
+  Deno.test(`a node without a position is not sealed ${condition}`, () => {
     assertNotSealed(rebuildingView(patch), SECOND_FAILOVER);
   });
 }
 
-Deno.test("a standby keeps its incarnation during a rewind (R2)", () => {
+Deno.test("a standby keeps its incarnation during a rewind", () => {
   const view = testView(2, { job: { kind: "rewind", epoch: 1 }, saved: { incarnation: 20, upstream: null } });
 
   assertEquals(reportOf(openState(), view).incarnation, 20);
 });
 
-Deno.test("a wiped primary reports no incarnation (R7)", () => {
+// R7: the leader then replaces it at once.
+Deno.test("a wiped primary reports no incarnation", () => {
   const view = primaryTestView({ data: EMPTY, server: STOPPED });
 
   assertEquals(reportOf(openState(), view).incarnation, null);
@@ -177,13 +185,15 @@ Deno.test("a streaming standby reports its position", () => {
   assertEquals(reportOf(openState(), testView(2)).position, { epoch: 1, lsn: 100 });
 });
 
-Deno.test("a node without a complete data directory of its own reports no position (R3)", () => {
+// R3: only the data directory that has confirmed commits can vouch for them.
+Deno.test("a node without a complete data directory of its own reports no position", () => {
   assertEquals(reportOf(openState(), testView(2, { job: { kind: "clone", epoch: 1 } })).position, null);
   assertEquals(reportOf(openState(), testView(2, { saved: { incarnation: null } })).position, null);
   assertEquals(reportOf(openState(), testView(2, { data: EMPTY })).position, null);
 });
 
-Deno.test("a node with another cluster's database reports itself as failed, without a position (R34)", () => {
+Deno.test("a node with another cluster's database reports itself as failed, without a position", () => {
+  // R34: this cluster's system identifier is "7000".
   const foreign = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: null } as const;
 
   const { state, position } = reportOf(openState(), testView(2, { data: foreign }));
@@ -199,7 +209,8 @@ Deno.test("a streaming standby reports no problem", () => {
   assertEquals(trouble, null);
 });
 
-Deno.test("a standby reports that it needs a clone if its upstream has removed the next WAL (R4)", () => {
+// R4: it must then leave the synchronous standbys, before its data is replaced.
+Deno.test("a standby reports that it needs a clone if its upstream has removed the next WAL", () => {
   const view = testView(2, { server: standby({ streaming: false, endLsn: 100 }), upstreamOldestLsn: 500 });
 
   assertEquals(reportOf(openState(), view).needsClone, true);

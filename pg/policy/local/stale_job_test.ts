@@ -26,6 +26,7 @@ Deno.test("a stalled clone from the current primary is not aborted, since a retr
 });
 
 Deno.test("a clone of the current epoch is aborted after 10 s without progress if its source is in doubt", () => {
+  // The source is a standby that no longer streams, or an operator has asked for a new clone.
   const clone = { kind: "clone", epoch: 2 } as const;
 
   assertEquals(isJobStale(IN_EPOCH_2, clone, TEN_SECONDS_MS - 1, { isDoubted: true }), false);
@@ -33,6 +34,7 @@ Deno.test("a clone of the current epoch is aborted after 10 s without progress i
 });
 
 Deno.test("a rewind from the current primary is aborted after an hour without progress", () => {
+  // The limit is long because pg_rewind reports no progress while it reads WAL or syncs files.
   const rewind = { kind: "rewind", epoch: 2 } as const;
 
   assertEquals(isJobStale(IN_EPOCH_2, rewind, HOUR_MS - 1), false);
