@@ -11,6 +11,7 @@ Deno.test("encodeSslRequest() writes the length and the request code", () => {
 Deno.test("errorResponse() writes the type, the length and the NUL-terminated fields", () => {
   const message = errorResponse({ severity: "FATAL", sqlState: "57P03", message: "no" });
 
+  // The length counts its own 4 bytes, three fields of 7, one of 4, and the final NUL.
   const lengthOf30 = "\0\0\0\x1e";
   assertEquals(message, `E${lengthOf30}SFATAL\0VFATAL\0C57P03\0Mno\0\0`);
 });
