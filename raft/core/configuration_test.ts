@@ -27,6 +27,7 @@ function afterChange(members: string, change: ConfigurationChange): string {
   return typeof next === "string" ? next : describeConfiguration(next);
 }
 
+/** The addition of a member. Its other fields are arbitrary. */
 function add(id: number): ConfigurationChange {
   return { kind: "add", id, incarnation: 7, address: "a", promoteTo: null };
 }
@@ -94,20 +95,22 @@ Deno.test("a configuration survives encoding and decoding", () => {
   assertEquals(decoded, configuration);
 });
 
-/** Configurations at the log indexes 2, 5 and 9. */
-function history(): ConfigurationHistory {
-  return [2, 5, 9].map((index) => ({ index, configuration: testConfiguration(`${index}`) }));
+/** Arbitrary configurations at these log indexes. */
+function historyAt(indexes: readonly number[]): ConfigurationHistory {
+  return indexes.map((index) => ({ index, configuration: testConfiguration(`${index}`) }));
 }
 
 Deno.test("configurationAt() returns the latest configuration at or before an index", () => {
-  assertEquals(configurationAt(history(), 2).index, 2);
-  assertEquals(configurationAt(history(), 4).index, 2);
-  assertEquals(configurationAt(history(), 5).index, 5);
-  assertEquals(configurationAt(history(), 99).index, 9);
+  const history = historyAt([2, 5, 9]);
+
+  assertEquals(configurationAt(history, 2).index, 2);
+  assertEquals(configurationAt(history, 4).index, 2);
+  assertEquals(configurationAt(history, 5).index, 5);
+  assertEquals(configurationAt(history, 99).index, 9);
 });
 
 Deno.test("configurationAt() returns the first configuration for an index before it", () => {
-  assertEquals(configurationAt(history(), 0).index, 2);
+  assertEquals(configurationAt(historyAt([2, 5, 9]), 0).index, 2);
 });
 
 Deno.test("truncateConfigurations() restores the last configuration before an index", () => {
@@ -120,14 +123,14 @@ Deno.test("truncateConfigurations() restores the last configuration before an in
   ];
 
   for (const { from, latest } of cases) {
-    const configurations = history();
+    const configurations = historyAt([2, 5, 9]);
     truncateConfigurations(configurations, from);
     assertEquals(latestConfiguration(configurations).index, latest);
   }
 });
 
 Deno.test("truncateConfigurations() refuses to remove the first configuration", () => {
-  assertThrows(() => truncateConfigurations(history(), 2), InvariantError);
+  assertThrows(() => truncateConfigurations(historyAt([2, 5, 9]), 2), InvariantError);
 });
 
 Deno.test("compactConfigurations() drops the configurations that were superseded by an index", () => {
@@ -139,7 +142,7 @@ Deno.test("compactConfigurations() drops the configurations that were superseded
   ];
 
   for (const { upTo, kept } of cases) {
-    const configurations = history();
+    const configurations = historyAt([2, 5, 9]);
     compactConfigurations(configurations, upTo);
     assertEquals(configurations.map(({ index }) => index), kept);
   }

@@ -1,13 +1,8 @@
 // Tests who wins an election, and when a leader steps down (Raft paper, section 5.2). Single votes are in vote_test.ts.
 //
-// The nodes run on a simulated network, disk and clock. `startCores("1w 2 3")` starts, in term 1, two voters and a
-// witness, which votes but holds no database. `elapse()` advances time and delivers messages. The election timeout is
-// 1,000 ms. A pre-candidate asks for pre-votes before it starts a term. `peer_gone` tells a node that another's process
-// has exited, which allows a fast election, without waiting for the timeout.
-//
-// `testMessage(from, to, term, body)` builds a message. `proposeAt(cluster, id, count)` proposes commands at a node, by
-// default one. `testDisk(members, terms)` holds the configuration as entry 1, and then entries of those terms.
-// `elapse()` may be given the only nodes whose timers run.
+// The nodes run on a simulated network, disk and clock. `startCores("1 2 3")` starts three voters in term 1, so the
+// first leader has term 2. `elapse()` advances time and delivers messages; a list of IDs limits it to those nodes'
+// timers. A pre-candidate asks for pre-votes before it starts a term.
 
 import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
@@ -28,8 +23,16 @@ import {
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import { configurationEntry, testConfiguration, testDisk, testMessage } from "../../tests/kits/raft/core/fixtures.ts";
+import type { Message, MessageBody } from "./messages.ts";
 import { becomeCandidate } from "./roles.ts";
-import { FAST_TRIES_BEFORE_BACKOFF } from "./types.ts";
+import { FAST_ELECTION_STEP_MS, FAST_TRIES_BEFORE_BACKOFF } from "./types.ts";
+
+// The timeouts of the simulated nodes.
+const HEARTBEAT_MS = 100;
+const ELECTION_TIMEOUT_MS = 1000;
+
+/** The log index of the first removal: it follows the initial configuration and the leader's no-op. */
+const REMOVAL_INDEX = 3;
 
 const PRE_VOTE_GRANT = { kind: "pre_vote_response", granted: true, removedAt: 0 } as const;
 
@@ -37,20 +40,8 @@ const PRE_VOTE_GRANT = { kind: "pre_vote_response", granted: true, removedAt: 0 
 function startWithLeader(): TestCluster {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
-  elapse(cluster, 200);
+  elapse(cluster, 2 * HEARTBEAT_MS);
   return cluster;
-}
-
-function leaderAmong(cluster: TestCluster, ids: readonly number[]): number | undefined {
-  return ids.find((id) => coreAt(cluster, id).role === "leader");
-}
-
-function removeMember(
-  cluster: TestCluster,
-  { leader, id, force = false }: { leader: number; id: number; force?: boolean },
-): void {
-  const change = { kind: "remove", id } as const;
-  stepCore(cluster, leader, { kind: "change", requestId: 1, change, expectedIndex: null, force });
 }
 
 Deno.test("a sole voter becomes the leader at its first tick", () => {
@@ -71,7 +62,9 @@ Deno.test("one of several voters does not campaign at its first tick", () => {
 
 Deno.test("a node does not lead at its first tick if only an uncommitted change makes it the sole voter", () => {
   const disk = testDisk(testConfiguration("1 2 3"));
-  disk.entries.push(configurationEntry(2, 1, testConfiguration("1")));
+  const index = 2; // Only entry 1, the initial configuration, is committed.
+  const term = 1;
+  disk.entries.push(configurationEntry(index, term, testConfiguration("1")));
   const cluster = startCores("1", {}, { 1: disk });
 
   stepCore(cluster, 1, { kind: "tick" });
@@ -81,9 +74,10 @@ Deno.test("a node does not lead at its first tick if only an uncommitted change 
 
 Deno.test("a bootstrapped cluster elects a leader within half an election timeout of being connected", () => {
   const cluster = startCores("1 2 3");
+  // Every message is lost at first. `leaders` has the leader of each term so far.
   cluster.lose = () => true;
   for (const id of [1, 2, 3]) stepCore(cluster, id, { kind: "bootstrapped" });
-  elapse(cluster, 100);
+  elapse(cluster, HEARTBEAT_MS);
   assertEquals(cluster.leaders.size, 0);
 
   healCluster(cluster);
@@ -95,7 +89,7 @@ Deno.test("a bootstrapped cluster elects a leader within half an election timeou
 Deno.test("messages from or to another incarnation, such as a wiped predecessor of a node, are ignored", () => {
   const cluster = startCores("1 2 3");
   stepCore(cluster, 1, { kind: "campaign" });
-  const grant = testMessage(2, 1, 2, PRE_VOTE_GRANT);
+  const grant = message({ from: 2, to: 1, term: 2 }, PRE_VOTE_GRANT);
 
   deliverOne(cluster, { ...grant, fromIncarnation: grant.fromIncarnation + 1 });
   deliverOne(cluster, { ...grant, toIncarnation: grant.toIncarnation + 1 });
@@ -105,22 +99,22 @@ Deno.test("messages from or to another incarnation, such as a wiped predecessor 
   assertEquals(coreAt(cluster, 1).role, "candidate");
 });
 
-/** Node 3 was removed while it was cut off, by log entry 3, and has been connected again for a while. */
+/** Node 3 was removed while it was cut off, and has been connected again for a while. */
 function startAfterMissedRemoval(): TestCluster {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
   isolate(cluster, 3);
   removeMember(cluster, { leader: 1, id: 3 });
-  elapse(cluster, 2000);
+  elapse(cluster, 2 * ELECTION_TIMEOUT_MS);
   healCluster(cluster);
-  elapse(cluster, 2000);
+  elapse(cluster, 2 * ELECTION_TIMEOUT_MS);
   return cluster;
 }
 
 Deno.test("a member that missed its removal learns of it without deposing the leader", () => {
   const cluster = startAfterMissedRemoval();
 
-  assertEquals(coreAt(cluster, 3).removedAt, 3);
+  assertEquals(coreAt(cluster, 3).removedAt, REMOVAL_INDEX);
   assertEquals(coreAt(cluster, 1).role, "leader");
   assertEquals(coreAt(cluster, 1).term, 2);
 });
@@ -129,7 +123,7 @@ Deno.test("a member that has learned of its removal stops campaigning", () => {
   const cluster = startAfterMissedRemoval();
   const sentBefore = cluster.sent.length;
 
-  elapse(cluster, 3000, [3]);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS, [3]);
 
   assertEquals(cluster.sent.slice(sentBefore).filter(({ from }) => from === 3), []);
 });
@@ -139,16 +133,16 @@ Deno.test("a removed member learns of its removal even if its term is higher tha
   electNode(cluster, 1);
   isolate(cluster, 3);
   // `timeout_now` makes node 3 start term 3 without a pre-vote.
-  stepCore(cluster, 3, { kind: "message", message: testMessage(1, 3, 2, { kind: "timeout_now" }) });
+  stepCore(cluster, 3, { kind: "message", message: message({ from: 1, to: 3, term: 2 }, { kind: "timeout_now" }) });
 
   removeMember(cluster, { leader: 1, id: 3 });
-  elapse(cluster, 4000);
+  elapse(cluster, 4 * ELECTION_TIMEOUT_MS);
   healCluster(cluster);
-  elapse(cluster, 4000);
+  elapse(cluster, 4 * ELECTION_TIMEOUT_MS);
 
   assertEquals(coreAt(cluster, 1).term, 2);
   assertEquals(coreAt(cluster, 3).term, 3);
-  assertEquals(coreAt(cluster, 3).removedAt, 3);
+  assertEquals(coreAt(cluster, 3).removedAt, REMOVAL_INDEX);
 });
 
 Deno.test("a removed member learns of its removal even if it has a later, uncommitted configuration", () => {
@@ -159,14 +153,15 @@ Deno.test("a removed member learns of its removal even if it has a later, uncomm
   const commandCount = 4;
   proposeAt(cluster, 4, commandCount);
   removeMember(cluster, { leader: 4, id: 3, force: true });
-  elapse(cluster, 3000);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS);
 
   const leader = present(leaderAmong(cluster, [1, 2, 3]), "a new leader");
   removeMember(cluster, { leader, id: 4, force: true });
-  elapse(cluster, 2000);
+  elapse(cluster, 2 * ELECTION_TIMEOUT_MS);
   healCluster(cluster);
-  elapse(cluster, 4000);
+  elapse(cluster, 4 * ELECTION_TIMEOUT_MS);
 
+  // The removal is the last entry that the new leader has committed.
   assertEquals(coreAt(cluster, 4).removedAt, coreAt(cluster, leader).commit);
 });
 
@@ -175,9 +170,9 @@ Deno.test("a member that comes back after a long time does not depose the leader
   electNode(cluster, 1);
 
   isolate(cluster, 3);
-  elapse(cluster, 5000);
+  elapse(cluster, 5 * ELECTION_TIMEOUT_MS);
   healCluster(cluster);
-  elapse(cluster, 2000);
+  elapse(cluster, 2 * ELECTION_TIMEOUT_MS);
 
   assertEquals(coreAt(cluster, 1).role, "leader");
   assertEquals(coreAt(cluster, 1).term, 2);
@@ -186,35 +181,41 @@ Deno.test("a member that comes back after a long time does not depose the leader
 
 Deno.test("the member with the most up-to-date log wins, even if its term is lower", () => {
   const members = testConfiguration("1 2 3");
+  // After the configuration, node 1 has entries of terms 1 and 2, and node 3 only the first of them.
   const newerLog = testDisk(members, [1, 2]);
   const higherTerm = { ...testDisk(members, [1]), hardState: { term: 9, votedFor: 3, commit: 1 } };
   const cluster = startCores(members, {}, { 1: newerLog, 3: higherTerm });
 
   crash(cluster, 2);
-  elapse(cluster, 6000);
+  elapse(cluster, 6 * ELECTION_TIMEOUT_MS);
 
   assertEquals(coreAt(cluster, 1).role, "leader");
 });
 
 Deno.test("a witness does not win an election that another voter can win", () => {
+  // "1w" is a witness, which votes but holds no database.
   const cluster = startCores("1w 2 3");
 
-  elapse(cluster, 2000);
+  elapse(cluster, 2 * ELECTION_TIMEOUT_MS);
 
   assertNotEquals(coreAt(cluster, 1).role, "leader");
 });
 
 Deno.test("a witness with the most up-to-date log leads only until it can hand over", () => {
+  // Only the witness has entries after the configuration, so node 2 cannot get its vote.
   const members = testConfiguration("1w 2 3");
   const cluster = startCores(members, {}, { 1: testDisk(members, [1, 2]) });
 
   crash(cluster, 3);
-  elapse(cluster, 6000);
+  elapse(cluster, 6 * ELECTION_TIMEOUT_MS);
 
   const [firstLeader] = cluster.leaders.values();
   assertEquals(firstLeader, 1);
   assertEquals(coreAt(cluster, 2).role, "leader");
 });
+
+// `peer_gone` tells a node that another's process has exited. If that was the leader, a fast election starts, without
+// waiting for the timeout. The nodes begin it one after the other, `FAST_ELECTION_STEP_MS` apart.
 
 /** Node 1, the leader, has exited, and nodes 2 and 3 know that. */
 function startWithExitedLeader(): TestCluster {
@@ -226,14 +227,14 @@ function startWithExitedLeader(): TestCluster {
 
 /** Lets the short delay before a fast election pass for all these nodes at once, without delivering messages. */
 function startFastElection(cluster: TestCluster, ids: readonly number[]): void {
-  cluster.nowMs += 30;
+  cluster.nowMs += 1.5 * FAST_ELECTION_STEP_MS;
   for (const id of ids) stepCore(cluster, id, { kind: "tick" });
 }
 
 Deno.test("followers replace a leader whose process has exited without waiting for the election timeout", () => {
   const cluster = startWithExitedLeader();
 
-  elapse(cluster, 50);
+  elapse(cluster, ELECTION_TIMEOUT_MS / 20);
 
   assertEquals(coreAt(cluster, 2).role, "leader");
 });
@@ -259,6 +260,7 @@ Deno.test("a long heartbeat interval does not delay the retry of a fast election
   startFastElection(cluster, [2]);
 
   assertEquals(core.role, "pre_candidate");
+  // A retry is due after a tenth of the election timeout, which is sooner than the 250 ms.
   assert(core.electionDeadlineMs <= cluster.nowMs + core.options.electionTimeoutMs / 10);
 });
 
@@ -272,7 +274,7 @@ for (const [oldLeader, kind] of [["is still down", "peer_gone"], ["has restarted
     deliverAll(cluster);
     for (const id of [2, 3]) assertEquals(coreAt(cluster, id).durableHardState.votedFor, id);
 
-    elapse(cluster, 300);
+    elapse(cluster, 3 * HEARTBEAT_MS);
 
     assert(leaderAmong(cluster, [2, 3]));
   });
@@ -281,11 +283,12 @@ for (const [oldLeader, kind] of [["is still down", "peer_gone"], ["has restarted
 Deno.test("a fast election succeeds even if a disk write takes longer than a heartbeat interval", () => {
   const cluster = startWithLeader();
   for (const id of [2, 3]) coreNode(cluster, id).autoPersist = false;
-  const writeMs = 150;
+  const writeMs = 1.5 * HEARTBEAT_MS;
 
   crash(cluster, 1);
   for (const id of [2, 3]) stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
   deliverAll(cluster);
+  // Pending writes complete only every `writeMs`. Six such rounds still end before the election timeout.
   for (let writes = 0; writes < 6; writes++) {
     elapse(cluster, writeMs);
     for (const id of [2, 3]) persist(cluster, id);
@@ -299,14 +302,15 @@ Deno.test("an isolated node backs off from fast elections to one round per elect
   const cluster = startWithLeader();
   isolate(cluster, 3);
   stepCore(cluster, 3, { kind: "peer_gone", peer: 1 });
-  elapse(cluster, 3000);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS);
   const sentBefore = cluster.sent.length;
 
-  elapse(cluster, 10_000);
+  elapse(cluster, 10 * ELECTION_TIMEOUT_MS);
 
   const requests = cluster.sent.slice(sentBefore).filter(({ from, kind }) => from === 3 && kind === "pre_vote");
   const rounds = requests.length / 2; // Each round asks both other voters.
-  assert(rounds <= 11, `${rounds} rounds in ten seconds`);
+  // Ten timeouts hold eleven rounds if there is one at each end.
+  assert(rounds <= 11, `${rounds} rounds in ten election timeouts`);
 });
 
 Deno.test("a leader that is deposed by a candidate without a quorum is re-elected immediately", () => {
@@ -315,17 +319,17 @@ Deno.test("a leader that is deposed by a candidate without a quorum is re-electe
 
   // Node 3 starts term 3, as if it had won its pre-vote just before the others heard of node 1.
   becomeCandidate(coreAt(cluster, 3), { transfer: false });
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
 
   assertEquals(leader.role, "leader");
-  assertEquals(leader.term, 4);
+  assertEquals(leader.term, 4, "the term after that of node 3");
 });
 
 Deno.test("a leader without a quorum steps down within an election timeout", () => {
   const cluster = startWithLeader();
 
   isolate(cluster, 1);
-  elapse(cluster, 1000, [1]);
+  elapse(cluster, ELECTION_TIMEOUT_MS, [1]);
 
   assertEquals(coreAt(cluster, 1).role, "follower");
   assertEquals(coreAt(cluster, 1).leaderId, 0, "it knows no leader");
@@ -334,7 +338,7 @@ Deno.test("a leader without a quorum steps down within an election timeout", () 
 Deno.test("a leader that was frozen for an election timeout steps down before it serves a read", () => {
   const cluster = startWithLeader();
 
-  cluster.nowMs += 1000;
+  cluster.nowMs += ELECTION_TIMEOUT_MS;
   stepCore(cluster, 1, { kind: "read", requestId: 1 });
 
   assertEquals(coreAt(cluster, 1).role, "follower");
@@ -343,13 +347,13 @@ Deno.test("a leader that was frozen for an election timeout steps down before it
 
 Deno.test("a leader whose disk hangs for two election timeouts is replaced", () => {
   const cluster = startWithLeader();
-  coreNode(cluster, 1).autoPersist = false;
+  coreNode(cluster, 1).autoPersist = false; // Its writes never complete.
   proposeAt(cluster, 1);
 
-  elapse(cluster, 1900);
+  elapse(cluster, 2 * ELECTION_TIMEOUT_MS - HEARTBEAT_MS);
   assertEquals(coreAt(cluster, 1).role, "leader");
 
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
   assertEquals(coreAt(cluster, 1).role, "follower");
   assert(leaderAmong(cluster, [2, 3]));
 });
@@ -358,7 +362,7 @@ Deno.test("a follower answers a heartbeat of an earlier term with its own term",
   const cluster = startCores("1 2 3");
   const { term } = electNode(cluster, 1);
 
-  deliverOne(cluster, testMessage(1, 2, term - 1, { kind: "heartbeat", commit: 1, round: 1 }));
+  deliverOne(cluster, message({ from: 1, to: 2, term: term - 1 }, { kind: "heartbeat", commit: 1, round: 1 }));
 
   const response = cluster.sent.at(-1);
   assertEquals(response?.kind, "heartbeat_response");
@@ -370,21 +374,21 @@ Deno.test("a leader that gets a response of a later term campaigns again from th
   const leader = electNode(cluster, 1);
   const laterTerm = 9;
 
-  deliverOne(cluster, testMessage(2, 1, laterTerm, { kind: "heartbeat_response", round: 0 }));
+  deliverOne(cluster, message({ from: 2, to: 1, term: laterTerm }, { kind: "heartbeat_response", round: 0 }));
 
   assertEquals(leader.role, "pre_candidate");
   assertEquals(leader.term, laterTerm);
 });
 
 function grantPreVote(cluster: TestCluster, { term }: { term: number }): void {
-  deliverOne(cluster, testMessage(2, 1, term, PRE_VOTE_GRANT));
+  deliverOne(cluster, message({ from: 2, to: 1, term }, PRE_VOTE_GRANT));
 }
 
 Deno.test("a pre-candidate ignores a pre-vote for another term than its next", () => {
   const cluster = startCores("1 2 3");
   stepCore(cluster, 1, { kind: "campaign" });
 
-  grantPreVote(cluster, { term: 9 });
+  grantPreVote(cluster, { term: 9 }); // Its next term is 2.
 
   assertEquals(coreAt(cluster, 1).role, "pre_candidate");
 });
@@ -406,3 +410,19 @@ Deno.test("a candidate does not count its own vote of an earlier term when that 
   persist(cluster, 1);
   assertEquals(candidate.votes.size, 1);
 });
+
+function message({ from, to, term }: { from: number; to: number; term: number }, body: MessageBody): Message {
+  return testMessage(from, to, term, body);
+}
+
+function leaderAmong(cluster: TestCluster, ids: readonly number[]): number | undefined {
+  return ids.find((id) => coreAt(cluster, id).role === "leader");
+}
+
+function removeMember(
+  cluster: TestCluster,
+  { leader, id, force = false }: { leader: number; id: number; force?: boolean },
+): void {
+  const change = { kind: "remove", id } as const;
+  stepCore(cluster, leader, { kind: "change", requestId: 1, change, expectedIndex: null, force });
+}

@@ -15,10 +15,14 @@ import {
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import type { CoreOptions } from "./types.ts";
 
+// The timeouts of the simulated nodes.
+const HEARTBEAT_MS = 100;
+const ELECTION_TIMEOUT_MS = 1000;
+
 const LEADER = 1;
 const FOLLOWER = 2;
 
-/** Two entries of the largest size may be uncommitted at a time. */
+/** Two entries of the largest size may be uncommitted at a time. Further ones are refused as "busy". */
 const MAX_ENTRY_BYTES = 100;
 const LIMITS = { maxEntryBytes: MAX_ENTRY_BYTES, maxUncommittedBytes: 2 * MAX_ENTRY_BYTES };
 
@@ -26,7 +30,7 @@ const LIMITS = { maxEntryBytes: MAX_ENTRY_BYTES, maxUncommittedBytes: 2 * MAX_EN
 function startWithLeader(options: Partial<CoreOptions> = {}): TestCluster {
   const cluster = startCores("1 2 3", options);
   electNode(cluster, LEADER);
-  elapse(cluster, 100);
+  elapse(cluster, HEARTBEAT_MS);
   return cluster;
 }
 
@@ -66,6 +70,7 @@ Deno.test("forwarded proposals are split into messages of at most maxAppendBytes
 
   proposeAt(cluster, FOLLOWER, count, bytes);
 
+  // `wire` has the messages in flight. Two proposals of 100 bytes fit into 250, and three do not.
   const proposalsPerMessage = cluster.wire.map((message) => message.kind === "forward" ? message.proposals.length : 0);
   assertEquals(proposalsPerMessage, [2, 2, 1]);
 });
@@ -88,7 +93,7 @@ for (const [node, id] of [["the leader", LEADER], ["a follower", FOLLOWER]] as c
     assertEquals(refusals(cluster, id), ["busy", "busy"]);
 
     healCluster(cluster);
-    elapse(cluster, 500);
+    elapse(cluster, 5 * HEARTBEAT_MS);
     propose(cluster, id, { bytes: MAX_ENTRY_BYTES });
     assertEquals(refusals(cluster, id), ["busy", "busy"], "no further refusal after the commit");
   });
@@ -100,7 +105,7 @@ Deno.test("an isolated leader accepts no more than maxUncommittedBytes", () => {
 
   propose(cluster, LEADER, { count: 5, bytes: MAX_ENTRY_BYTES });
 
-  assertEquals(refusals(cluster, LEADER), ["busy", "busy", "busy"]);
+  assertEquals(refusals(cluster, LEADER), ["busy", "busy", "busy"], "two of the five fit");
 });
 
 Deno.test("an isolated leader refuses proposals as a non-leader after the election timeout of 1 s", () => {
@@ -108,7 +113,7 @@ Deno.test("an isolated leader refuses proposals as a non-leader after the electi
   isolate(cluster, LEADER);
   propose(cluster, LEADER, { count: 2, bytes: MAX_ENTRY_BYTES });
 
-  elapse(cluster, 1200, [LEADER]);
+  elapse(cluster, ELECTION_TIMEOUT_MS + 2 * HEARTBEAT_MS, [LEADER]); // Only the leader's timers run.
   propose(cluster, LEADER);
 
   assertEquals(refusals(cluster, LEADER), ["not_leader"]);

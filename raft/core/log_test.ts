@@ -38,7 +38,7 @@ function sample(): Log {
   return createLog(BASE_INDEX, 1, terms.map((term, i) => testEntry(BASE_INDEX + 1 + i, term, DATA_BYTES)));
 }
 
-/** The indexes of a slice of the sample log. */
+/** The indexes that `sliceLog()` returns for the sample log. The default limits are too high to matter. */
 function slice(
   { from, maxEntries = 9, maxBytes = 9999 }: { from: number; maxEntries?: number; maxBytes?: number },
 ): number[] {
@@ -177,36 +177,53 @@ Deno.test("clearLog() leaves a durable, empty log behind the snapshot", () => {
   assertEquals(log.sizeBytes, 0);
 });
 
-/** Whether a log that ends with this entry is at least as up to date as the sample (Raft paper, section 5.4.1). */
-function isAsUpToDate({ index, term }: { index: number; term: number }): boolean {
-  return isUpToDate(sample(), index, term);
-}
-
 Deno.test("isUpToDate() prefers the later last term, whatever the length", () => {
-  assertEquals(isAsUpToDate({ index: 1, term: 6 }), true);
-  assertEquals(isAsUpToDate({ index: 99, term: 4 }), false);
+  // Each case is the last entry of another log (Raft paper, section 5.4.1). The sample ends at index 9 of term 5.
+  const cases = [
+    { index: 1, term: 6, expected: true },
+    { index: 99, term: 4, expected: false },
+  ];
+
+  for (const { index, term, expected } of cases) {
+    assertEquals(isUpToDate(sample(), index, term), expected, `index ${index} of term ${term}`);
+  }
 });
 
 Deno.test("isUpToDate() compares lengths if the last terms are equal", () => {
-  assertEquals(isAsUpToDate({ index: 8, term: 5 }), false);
-  assertEquals(isAsUpToDate({ index: 9, term: 5 }), true);
-  assertEquals(isAsUpToDate({ index: 10, term: 5 }), true);
+  const cases = [
+    { index: 8, term: 5, expected: false },
+    { index: 9, term: 5, expected: true },
+    { index: 10, term: 5, expected: true },
+  ];
+
+  for (const { index, term, expected } of cases) {
+    assertEquals(isUpToDate(sample(), index, term), expected, `index ${index} of term ${term}`);
+  }
 });
 
-function lastPossibleMatch({ index, term }: { index: number; term: number }): number {
-  return conflictByTerm(sample(), index, term);
-}
-
 Deno.test("conflictByTerm() finds the last entry up to an index whose term is not above the given one", () => {
-  assertEquals(lastPossibleMatch({ index: 9, term: 5 }), 9);
-  assertEquals(lastPossibleMatch({ index: 9, term: 4 }), 7);
-  assertEquals(lastPossibleMatch({ index: 9, term: 3 }), 7);
-  assertEquals(lastPossibleMatch({ index: 8, term: 2 }), 5);
-  assertEquals(lastPossibleMatch({ index: 9, term: 1 }), BASE_INDEX);
+  // In the sample, term 2 ends at index 5, term 3 at index 7, and term 5 at index 9.
+  const cases = [
+    { index: 9, term: 5, expected: 9 },
+    { index: 9, term: 4, expected: 7 },
+    { index: 9, term: 3, expected: 7 },
+    { index: 8, term: 2, expected: 5 },
+    { index: 9, term: 1, expected: BASE_INDEX },
+  ];
+
+  for (const { index, term, expected } of cases) {
+    assertEquals(conflictByTerm(sample(), index, term), expected, `index ${index} of term ${term}`);
+  }
 });
 
 Deno.test("conflictByTerm() stays between the base and the last entry", () => {
-  assertEquals(lastPossibleMatch({ index: 9, term: 0 }), BASE_INDEX);
-  assertEquals(lastPossibleMatch({ index: 1, term: 9 }), BASE_INDEX);
-  assertEquals(lastPossibleMatch({ index: 99, term: 9 }), 9);
+  const cases = [
+    { index: 9, term: 0, expected: BASE_INDEX },
+    { index: 1, term: 9, expected: BASE_INDEX },
+    { index: 99, term: 9, expected: 9 },
+  ];
+
+  for (const { index, term, expected } of cases) {
+    assertEquals(conflictByTerm(sample(), index, term), expected, `index ${index} of term ${term}`);
+  }
 });

@@ -1,11 +1,8 @@
 // Tests membership changes, one node at a time (Raft thesis, chapter 4).
 //
-// The nodes run on a simulated network and clock, and `elapse()` advances time and delivers messages. The election
-// timeout is 1,000 ms. Log entry 1 is the first configuration, and entry 2 the first leader's no-op. "[1 2 3 4l]" is
-// three voters and a learner. An incarnation identifies one data directory of a member: node 3 starts with 30.
-//
-// `testMessage(from, to, term, body)` builds a message. `proposeAt(cluster, id, count)` proposes commands at a node, by
-// default one. `testDisk(members, terms)` holds the configuration as entry 1, and then entries of those terms.
+// The nodes run on a simulated network and clock, and `elapse()` advances time and delivers messages. Log entry 1 is
+// the first configuration, and entry 2 the first leader's no-op. "[1 2 3 4l]" is three voters and a learner. An
+// incarnation identifies one data directory of a member: node 3 starts with 30.
 
 import { assertEquals, assertGreater } from "@std/assert";
 import { present } from "../../base/mod.ts";
@@ -39,6 +36,10 @@ import { lastIndex } from "./log.ts";
 import { configurationOf } from "./state.ts";
 import type { Configuration } from "./types.ts";
 
+// The timeouts of the simulated nodes.
+const HEARTBEAT_MS = 100;
+const ELECTION_TIMEOUT_MS = 1000;
+
 const WIPED_INCARNATION = 31;
 
 const REMOVE_3: ConfigurationChange = { kind: "remove", id: 3 };
@@ -48,7 +49,7 @@ const ADD_4: ConfigurationChange = { kind: "add", id: 4, incarnation: 40, addres
 function startWithLeader(members = "1 2 3"): TestCluster {
   const cluster = startCores(members);
   electNode(cluster, 1);
-  elapse(cluster, 200);
+  elapse(cluster, 2 * HEARTBEAT_MS);
   return cluster;
 }
 
@@ -65,18 +66,10 @@ function request(
   return outcome?.kind === "refused" ? outcome.reason : "appended";
 }
 
-function membersAt(cluster: TestCluster, id: number): string {
-  return describeConfiguration(configurationOf(coreAt(cluster, id)));
-}
-
-/** The members 1, 2 and 3, with another incarnation for node 3. */
-function membersWithNode3As(incarnation: number): Configuration {
-  const { members } = testConfiguration("1 2 3");
-  return { members: members.map((member) => member.id === 3 ? { ...member, incarnation } : member) };
-}
-
 Deno.test("a follower refuses a change", () => {
-  assertEquals(request(startCores("1 2 3"), REMOVE_3), "not_leader");
+  const cluster = startCores("1 2 3");
+
+  assertEquals(request(cluster, REMOVE_3), "not_leader");
 });
 
 Deno.test("a leader refuses a change until it has committed an entry of its term", () => {
@@ -86,14 +79,14 @@ Deno.test("a leader refuses a change until it has committed an entry of its term
   assertEquals(request(cluster, REMOVE_3), "not_ready");
 
   healCluster(cluster);
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
   assertEquals(request(cluster, ADD_4), "appended");
 });
 
 Deno.test("a leader refuses a change while another is uncommitted", () => {
   const cluster = startWithLeader();
 
-  request(cluster, ADD_4);
+  request(cluster, ADD_4); // Its messages are not delivered.
 
   assertEquals(request(cluster, REMOVE_3), "change_pending");
 });
@@ -119,8 +112,9 @@ Deno.test("a leader refuses a change while it transfers the leadership", () => {
 Deno.test("a change that would lose the quorum is refused unless forced", () => {
   const cluster = startWithLeader();
   crash(cluster, 3);
-  elapse(cluster, 1500);
+  elapse(cluster, 1.5 * ELECTION_TIMEOUT_MS);
 
+  // The leader has noticed that node 3 is down. Nodes 1 and 3 would remain, and a quorum of two needs both.
   assertEquals(request(cluster, { kind: "remove", id: 2 }), "would_lose_quorum");
   assertEquals(request(cluster, { kind: "remove", id: 2 }, { force: true }), "appended");
 });
@@ -128,7 +122,7 @@ Deno.test("a change that would lose the quorum is refused unless forced", () => 
 Deno.test("a member that is down can be removed without force", () => {
   const cluster = startWithLeader();
   crash(cluster, 3);
-  elapse(cluster, 1500);
+  elapse(cluster, 1.5 * ELECTION_TIMEOUT_MS);
 
   assertEquals(request(cluster, REMOVE_3), "appended");
 });
@@ -136,10 +130,11 @@ Deno.test("a member that is down can be removed without force", () => {
 /** A cluster with 20 commands in its log, to which node 4 was added but has not started. */
 function startWithAbsentLearner(): TestCluster {
   const cluster = startWithLeader();
-  proposeAt(cluster, 1, 20);
+  const commandCount = 20;
+  proposeAt(cluster, 1, commandCount);
   deliverAll(cluster);
   request(cluster, ADD_4);
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
   return cluster;
 }
 
@@ -153,8 +148,8 @@ Deno.test("a learner is not promoted before it has caught up, even on request", 
 Deno.test("a learner is promoted automatically once it has caught up", () => {
   const cluster = startWithAbsentLearner();
 
-  addNode(cluster, 4);
-  elapse(cluster, 500);
+  addNode(cluster, 4); // Starts its process.
+  elapse(cluster, 5 * HEARTBEAT_MS);
 
   for (const id of [1, 2, 3, 4]) assertEquals(membersAt(cluster, id), "[1 2 3 4]");
 });
@@ -163,7 +158,7 @@ Deno.test("a leader that removes itself steps down once the change is committed"
   const cluster = startWithLeader();
 
   request(cluster, { kind: "remove", id: 1 }); // Becomes entry 3.
-  elapse(cluster, 3000);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS);
 
   assertEquals(coreAt(cluster, 1).role, "follower");
   assertEquals(coreAt(cluster, 1).removedAt, 3);
@@ -174,7 +169,7 @@ Deno.test("a leader that removes itself steps down once the change is committed"
 Deno.test("the remaining members commit new entries after the leader has removed itself", () => {
   const cluster = startWithLeader();
   request(cluster, { kind: "remove", id: 1 });
-  elapse(cluster, 3000);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS);
   const leader = present([2, 3].find((id) => coreAt(cluster, id).role === "leader"), "a new leader");
 
   proposeAt(cluster, leader);
@@ -192,7 +187,7 @@ Deno.test("a leader completes its own removal after a crash that came before it 
   crash(cluster, 1);
   restartCore(cluster, 1);
   healCluster(cluster);
-  elapse(cluster, 5000);
+  elapse(cluster, 5 * ELECTION_TIMEOUT_MS);
 
   assertEquals(coreAt(cluster, 2).role, "leader");
   assertEquals(membersAt(cluster, 2), "[2]");
@@ -215,9 +210,9 @@ Deno.test("an uncommitted configuration is rolled back when its leader is depose
   request(cluster, REMOVE_3);
   assertEquals(membersAt(cluster, 1), "[1 2]");
 
-  elapse(cluster, 3000);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS);
   healCluster(cluster);
-  elapse(cluster, 3000);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS);
 
   for (const id of [1, 2, 3]) assertEquals(membersAt(cluster, id), "[1 2 3]");
 });
@@ -231,7 +226,7 @@ Deno.test("an earlier configuration stays known, for a snapshot, after a newer o
   deliverAll(cluster);
 
   assertGreater(leader.commit, snapshotIndex);
-  assertEquals(configurationAt(leader.configurations, snapshotIndex).index, 1);
+  assertEquals(configurationAt(leader.configurations, snapshotIndex).index, 1, "the first configuration");
 });
 
 Deno.test("a restarted node knows the same configurations as before", () => {
@@ -250,7 +245,7 @@ Deno.test("a restarted node knows the same configurations as before", () => {
 function startWithWipedNode(): TestCluster {
   const cluster = startWithLeader();
   addNode(cluster, 3, emptyDisk(), WIPED_INCARNATION);
-  elapse(cluster, 1500);
+  elapse(cluster, 1.5 * ELECTION_TIMEOUT_MS);
   return cluster;
 }
 
@@ -269,7 +264,7 @@ Deno.test("a wiped node joins again once its old incarnation is removed", () => 
   assertEquals(request(cluster, REMOVE_3), "appended");
   deliverAll(cluster);
   assertEquals(request(cluster, ADD_WIPED_3), "appended");
-  elapse(cluster, 500);
+  elapse(cluster, 5 * HEARTBEAT_MS);
 
   assertEquals(membersAt(cluster, 3), "[1 2 3]");
   assertEquals(coreAt(cluster, 3).commit, coreAt(cluster, 1).commit);
@@ -278,12 +273,16 @@ Deno.test("a wiped node joins again once its old incarnation is removed", () => 
 Deno.test("a node that catches up is not removed by the removal of an earlier incarnation of its ID", () => {
   const earlierIncarnation = 29;
   const cluster = startCores("1 2 3", {}, { 3: testDisk(membersWithNode3As(earlierIncarnation)) });
+  const leader = 1;
+  const term = 1;
   // This batch ends before the entry that adds the new incarnation.
-  const entries = [configurationEntry(2, 1, testConfiguration("1 2"))];
+  const removalIndex = 2;
+  const entries = [configurationEntry(removalIndex, term, testConfiguration("1 2"))];
+  const append = { kind: "append", prevIndex: 1, prevTerm: term, entries, commit: removalIndex } as const;
 
-  deliverOne(cluster, testMessage(1, 3, 1, { kind: "append", prevIndex: 1, prevTerm: 1, entries, commit: 2 }));
+  deliverOne(cluster, testMessage(leader, 3, term, append));
 
-  assertEquals(coreAt(cluster, 3).commit, 2);
+  assertEquals(coreAt(cluster, 3).commit, removalIndex);
   assertEquals(coreAt(cluster, 3).removedAt, 0, "it is not removed");
 });
 
@@ -291,6 +290,7 @@ Deno.test("a node that catches up is not removed by the removal of an earlier in
 function startWithOutdatedNode2(): TestCluster {
   const initial = testConfiguration("1 2 3");
   const upToDateDisk = (): TestDisk => {
+    // Entries 2 and 3 are commands of term 1. In term 2, entry 4 removes node 3, and entry 5 adds it again.
     const disk = testDisk(initial, [1, 1]);
     disk.entries.push(
       configurationEntry(4, 2, testConfiguration("1 2")),
@@ -308,7 +308,7 @@ Deno.test("a member that missed the leader's new incarnation catches up", () => 
   const cluster = startWithOutdatedNode2();
   const leader = electNode(cluster, 3);
 
-  elapse(cluster, 500);
+  elapse(cluster, 5 * HEARTBEAT_MS);
 
   assertEquals(lastIndex(coreAt(cluster, 2).log), lastIndex(leader.log));
 });
@@ -321,3 +321,13 @@ Deno.test("a vote reaches a candidate whose incarnation the voter has not heard 
 
   assertEquals(candidate.role, "leader");
 });
+
+function membersAt(cluster: TestCluster, id: number): string {
+  return describeConfiguration(configurationOf(coreAt(cluster, id)));
+}
+
+/** The members 1, 2 and 3, with another incarnation for node 3. */
+function membersWithNode3As(incarnation: number): Configuration {
+  const { members } = testConfiguration("1 2 3");
+  return { members: members.map((member) => member.id === 3 ? { ...member, incarnation } : member) };
+}

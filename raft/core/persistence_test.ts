@@ -3,9 +3,6 @@
 // The nodes run on a simulated network, disk and clock. With `autoPersist = false`, a node's disk writes stay pending
 // until `persist()` completes them. `stableIndex` is the last durable entry. Entry 1 of every log is the configuration,
 // of term 1, and entry 2 the first leader's no-op. `termsOf()` lists the terms of a log's entries.
-//
-// `testMessage(from, to, term, body)` builds a message. `proposeAt(cluster, id, count)` proposes commands at a node, by
-// default one. `testDisk(members, terms)` holds the configuration as entry 1, and then entries of those terms.
 
 import { assert, assertEquals } from "@std/assert";
 import {
@@ -25,6 +22,10 @@ import {
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import { termsOf, testConfiguration, testDisk, testEntry, testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 
+// The timeouts of the simulated nodes.
+const HEARTBEAT_MS = 100;
+const ELECTION_TIMEOUT_MS = 1000;
+
 interface Append {
   readonly from?: number;
   readonly term: number;
@@ -34,7 +35,7 @@ interface Append {
   readonly commit?: number;
 }
 
-/** Sends node 1 `count` entries of the leader's own term. */
+/** Sends node 1 `count` entries, by default one, from the leader of `term`. */
 function append(
   cluster: TestCluster,
   { from = 2, term, after = { index: 1, term: 1 }, count = 1, commit = 1 }: Append,
@@ -44,12 +45,12 @@ function append(
   deliverOne(cluster, testMessage(from, 1, term, body));
 }
 
-/** Node 1's responses to appends so far, such as "ok 2 in term 2", which acknowledges index 2. */
-function responses(cluster: TestCluster): string[] {
+/** Node 1's responses to appends so far. With `ok`, one acknowledges the entries up to `index`. */
+function responses(cluster: TestCluster): { ok: boolean; index: number; term: number }[] {
   return cluster.sent
     .filter((message) => message.kind === "append_response")
     .filter(({ from }) => from === 1)
-    .map(({ ok, index, term }) => `${ok ? "ok" : "no"} ${index} in term ${term}`);
+    .map(({ ok, index, term }) => ({ ok, index, term }));
 }
 
 /** Completes only the oldest pending write of node 1. */
@@ -66,10 +67,10 @@ Deno.test("entries are acknowledged once they are durable, in the order of their
   assertEquals(responses(cluster), []);
 
   persistOneWrite(cluster);
-  assertEquals(responses(cluster), ["ok 2 in term 2"]);
+  assertEquals(responses(cluster), [{ ok: true, index: 2, term: 2 }]);
 
   persistOneWrite(cluster);
-  assertEquals(responses(cluster), ["ok 2 in term 2", "ok 3 in term 2"]);
+  assertEquals(responses(cluster), [{ ok: true, index: 2, term: 2 }, { ok: true, index: 3, term: 2 }]);
 });
 
 Deno.test("a repeated append is acknowledged no sooner than the first one", () => {
@@ -81,7 +82,7 @@ Deno.test("a repeated append is acknowledged no sooner than the first one", () =
   assertEquals(responses(cluster), []);
 
   persist(cluster, 1);
-  assertEquals(responses(cluster), ["ok 2 in term 2", "ok 2 in term 2"]);
+  assertEquals(responses(cluster), [{ ok: true, index: 2, term: 2 }, { ok: true, index: 2, term: 2 }]);
 });
 
 /** Node 1 has two pending writes: entries 2 and 3 of term 2, and then their replacements of term 3. */
@@ -98,7 +99,7 @@ Deno.test("the write of a replaced entry does not make its replacement durable",
 
   persistOneWrite(cluster);
 
-  assertEquals(coreAt(cluster, 1).log.stableIndex, 1);
+  assertEquals(coreAt(cluster, 1).log.stableIndex, 1, "only the configuration is durable");
 });
 
 Deno.test("replacements become durable with their own write, even if a later term has begun", () => {
@@ -113,7 +114,11 @@ Deno.test("replacements become durable with their own write, even if a later ter
   persistOneWrite(cluster);
   assertEquals(follower.log.stableIndex, 4);
   assertEquals(termsOf(follower), [1, 3, 3, 4]);
-  assertEquals(responses(cluster), ["ok 3 in term 2", "ok 3 in term 3", "ok 4 in term 4"]);
+  assertEquals(responses(cluster), [
+    { ok: true, index: 3, term: 2 },
+    { ok: true, index: 3, term: 3 },
+    { ok: true, index: 4, term: 4 },
+  ]);
 });
 
 Deno.test("a single node commits an entry only once it is durable", () => {
@@ -121,7 +126,7 @@ Deno.test("a single node commits an entry only once it is durable", () => {
   const leader = electNode(cluster, 1);
   coreNode(cluster, 1).autoPersist = false;
 
-  proposeAt(cluster, 1);
+  proposeAt(cluster, 1); // Becomes entry 3.
   assertEquals(leader.commit, 2);
 
   persist(cluster, 1);
@@ -134,7 +139,7 @@ Deno.test("a leader counts itself toward the quorum only once its entry is durab
   coreNode(cluster, 1).autoPersist = false;
   crash(cluster, 3);
 
-  proposeAt(cluster, 1);
+  proposeAt(cluster, 1); // Becomes entry 3.
   deliverAll(cluster);
   assertEquals(coreAt(cluster, 2).log.stableIndex, 3);
   assertEquals(leader.commit, 2);
@@ -148,7 +153,7 @@ Deno.test("a leader's followers alone can commit while its disk is slow", () => 
   const leader = electNode(cluster, 1);
   coreNode(cluster, 1).autoPersist = false;
 
-  proposeAt(cluster, 1);
+  proposeAt(cluster, 1); // Becomes entry 3.
   deliverAll(cluster);
 
   assertEquals(leader.commit, 3);
@@ -179,7 +184,9 @@ Deno.test("a candidate requests votes only once its own vote is durable", () => 
 
 Deno.test("a candidate's own vote does not count if it becomes durable after another node has won", () => {
   const cluster = startWithPendingVote();
-  const heartbeatOfWinner = testMessage(2, 1, 2, { kind: "heartbeat", commit: 1, round: 0 });
+  const winner = 2;
+  const term = 2;
+  const heartbeatOfWinner = testMessage(winner, 1, term, { kind: "heartbeat", commit: 1, round: 0 });
 
   deliverOne(cluster, heartbeatOfWinner);
   persist(cluster, 1);
@@ -202,14 +209,15 @@ Deno.test("a restarted node has only the term and the entries that were durable"
   const node = coreAt(cluster, 1);
   assertEquals(node.term, 2);
   assertEquals(termsOf(node), [1, 2, 2]);
-  assert(node.commit <= 3);
+  assert(node.commit <= 3, "the lost entry 4 is not committed");
 });
 
 Deno.test("a cluster keeps all committed entries when every node loses power", () => {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
   const commandsPerBatch = 3;
-  for (let batch = 0; batch < 5; batch++) {
+  const batches = 5;
+  for (let batch = 0; batch < batches; batch++) {
     proposeAt(cluster, 1, commandsPerBatch);
     deliverAll(cluster);
   }
@@ -223,19 +231,20 @@ Deno.test("a cluster keeps all committed entries when every node loses power", (
     restartCore(cluster, id);
     coreNode(cluster, id).autoPersist = true;
   }
-  elapse(cluster, 4000);
+  elapse(cluster, 4 * ELECTION_TIMEOUT_MS);
 
-  // Two initial entries, 15 proposals and the new leader's no-op. The kit checks that no committed entry changed.
-  for (const id of [1, 2, 3]) assertEquals(coreAt(cluster, id).commit, 18);
+  // Two initial entries, the commands and the new leader's no-op. The simulation throws if a committed entry changes.
+  for (const id of [1, 2, 3]) assertEquals(coreAt(cluster, id).commit, 2 + batches * commandsPerBatch + 1);
 });
 
 Deno.test("a follower replaces a longer tail of an older term with the leader's entries", () => {
   const initial = testConfiguration("1 2 3");
+  // The lists are the terms of the entries after the configuration.
   const disks = { 1: testDisk(initial, [2, 2, 2]), 2: testDisk(initial, [3]) };
   const cluster = startCores(initial, {}, disks);
 
   electNode(cluster, 2);
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
 
   // The last entry is the no-op of node 2, which leads term 4.
   assertEquals(termsOf(coreAt(cluster, 1)), [1, 3, 4]);

@@ -42,6 +42,7 @@ function reject(progress: Progress, { index, hint }: { index: number; hint: numb
 }
 
 Deno.test("recordAck() ignores an index that is not beyond the match", () => {
+  // The match is 5.
   for (const index of [4, 5]) {
     const progress = replicating();
 
@@ -53,6 +54,7 @@ Deno.test("recordAck() ignores an index that is not beyond the match", () => {
 });
 
 Deno.test("recordAck() advances the match, freeing each append that is fully acknowledged", () => {
+  // In flight are entries 6 to 8 with 300 bytes, and entries 9 and 10 with 200 bytes.
   const cases = [{ index: 7, inflightBytes: 500 }, { index: 8, inflightBytes: 200 }, { index: 10, inflightBytes: 0 }];
 
   for (const { index, inflightBytes } of cases) {
@@ -96,7 +98,7 @@ Deno.test("a rejection while replicating starts a probe after the match", () => 
 
   assertEquals(isCurrent, true);
   assertEquals(progress.state.kind, "probe");
-  assertEquals(progress.next, 6);
+  assertEquals(progress.next, 6, "the entry after the match, whatever the hint");
   assertEquals(progress.inflight, []);
   assertEquals(progress.inflightBytes, 0);
 });
@@ -121,7 +123,7 @@ for (
 }
 
 Deno.test("the rejection of another probe than the current one is stale", () => {
-  const progress = probing({ match: 0, next: 20 });
+  const progress = probing({ match: 0, next: 20 }); // The current probe asks for entry 19.
 
   const isCurrent = reject(progress, { index: 12, hint: 3 });
 
@@ -147,8 +149,8 @@ Deno.test("a follower that has lost acknowledged entries is sent them again", ()
   const isCurrent = reject(progress, { index: 40, hint: 10 });
 
   assertEquals(isCurrent, true);
-  assertEquals(progress.match, 0);
-  assertEquals(progress.next, 11);
+  assertEquals(progress.match, 0, "its acknowledgments are forgotten");
+  assertEquals(progress.next, 11, "the entry after the hint");
 });
 
 Deno.test("freeOneInflight() frees the oldest append", () => {

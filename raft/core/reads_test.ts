@@ -1,10 +1,7 @@
 // Tests linearizable reads (ReadIndex; Raft thesis, section 6.4). The leader confirms that it still leads with a
 // numbered round of heartbeats, and then answers with its commit index.
 //
-// The nodes run on a simulated network and clock. `elapse()` advances time and delivers messages. The election timeout
-// is 1,000 ms.
-//
-// `testMessage(from, to, term, body)` builds a message.
+// The nodes run on a simulated network and clock. `elapse()` advances time and delivers messages.
 
 import { assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
@@ -24,6 +21,10 @@ import {
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import { testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 
+// The timeouts of the simulated nodes.
+const HEARTBEAT_MS = 100;
+const ELECTION_TIMEOUT_MS = 1000;
+
 /** The commit index after an election: the configuration and the leader's no-op. */
 const FIRST_COMMIT = 2;
 
@@ -31,7 +32,7 @@ const FIRST_COMMIT = 2;
 function startWithLeader(members = "1 2 3"): TestCluster {
   const cluster = startCores(members);
   electNode(cluster, 1);
-  elapse(cluster, 200);
+  elapse(cluster, 2 * HEARTBEAT_MS);
   return cluster;
 }
 
@@ -63,7 +64,7 @@ Deno.test("a new leader answers no read before the first commit of its term", ()
   assertEquals(outcomes(cluster, 1), []);
 
   healCluster(cluster);
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
   assertEquals(outcomes(cluster, 1), [FIRST_COMMIT]);
 });
 
@@ -76,7 +77,7 @@ Deno.test("a read waits for a quorum to acknowledge a heartbeat round that began
   acknowledge(cluster, { from: 3, round: round - 1 });
   assertEquals(outcomes(cluster, 1), []);
 
-  acknowledge(cluster, { from: 2, round });
+  acknowledge(cluster, { from: 2, round }); // With the leader, that is two of three.
   assertEquals(outcomes(cluster, 1), [FIRST_COMMIT]);
 });
 
@@ -104,7 +105,7 @@ Deno.test("learners confirm no read", () => {
   const cluster = startWithoutQuorum();
 
   read(cluster, 1);
-  elapse(cluster, 500);
+  elapse(cluster, 5 * HEARTBEAT_MS);
 
   assertEquals(outcomes(cluster, 1), []);
 });
@@ -113,7 +114,7 @@ Deno.test("a pending read fails when the leader steps down", () => {
   const cluster = startWithoutQuorum();
 
   read(cluster, 1);
-  elapse(cluster, 1500);
+  elapse(cluster, 1.5 * ELECTION_TIMEOUT_MS);
 
   assertEquals(outcomes(cluster, 1), ["no_leader"]);
 });
@@ -140,11 +141,13 @@ Deno.test("a follower's read gets the leader's commit index", () => {
 
 Deno.test("a follower refuses a read that another follower forwards to it", () => {
   const cluster = startWithLeader();
+  const from = 2;
+  const to = 3;
 
-  deliverOne(cluster, testMessage(2, 3, coreAt(cluster, 2).term, { kind: "read_index", requestId: 3 }));
+  deliverOne(cluster, testMessage(from, to, coreAt(cluster, from).term, { kind: "read_index", requestId: 3 }));
   deliverAll(cluster);
 
-  assertEquals(outcomes(cluster, 2), ["no_leader"]);
+  assertEquals(outcomes(cluster, from), ["no_leader"]);
 });
 
 Deno.test("reads beyond maxPendingReads are rejected as busy", () => {
@@ -155,5 +158,5 @@ Deno.test("reads beyond maxPendingReads are rejected as busy", () => {
 
   read(cluster, 1, { count: 3 });
 
-  assertEquals(outcomes(cluster, 1), ["busy"]);
+  assertEquals(outcomes(cluster, 1), ["busy"], "only the third read has an outcome");
 });

@@ -2,12 +2,10 @@
 //
 // The nodes run on a simulated network, disk and clock, and `elapse()` advances time and delivers messages. A log is
 // written as the terms of its entries. Entry 1 is always the configuration, of term 1, and a new leader appends a
-// no-op. A probe is an append by which the leader looks for the last entry that a follower shares with it.
-//
-// `testMessage(from, to, term, body)` builds a message. `proposeAt(cluster, id, count)` proposes commands at a node, by
-// default one. `testDisk(members, terms)` holds the configuration as entry 1, and then entries of those terms.
+// no-op. `testDisk(members, terms)` holds the configuration, and then entries of those terms. A probe is an append by
+// which the leader looks for the last entry that a follower shares with it.
 
-import { assert, assertEquals, assertGreater, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertGreater, assertStringIncludes, assertThrows } from "@std/assert";
 import { InvariantError, present } from "../../base/mod.ts";
 import {
   coreAt,
@@ -35,10 +33,16 @@ import {
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { latestConfiguration } from "./configuration.ts";
 import { lastIndex } from "./log.ts";
+import type { MessageBody } from "./messages.ts";
 import { nextDeadlineMs } from "./timers.ts";
 import { COMMIT_NOTIFY_DELAY_MS, type CoreOptions, type Term } from "./types.ts";
 
+/** Compares a whole text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
+
+// The timeouts of the simulated nodes.
+const HEARTBEAT_MS = 100;
+const ELECTION_TIMEOUT_MS = 1000;
 
 const INITIAL = testConfiguration("1 2 3");
 
@@ -50,96 +54,62 @@ function startFollowerWith([_configuration, ...terms]: readonly Term[]): TestClu
   return startCores(INITIAL, {}, { 1: testDisk(INITIAL, terms) });
 }
 
-/** A cluster that node 1 has led for a few heartbeats. */
-function startWithLeader(options: Partial<CoreOptions> = {}, members = "1 2 3"): TestCluster {
-  const cluster = startCores(members, options);
-  electNode(cluster, 1);
-  elapse(cluster, 200);
-  return cluster;
-}
-
-interface Append {
-  readonly prevIndex: number;
-  readonly prevTerm: Term;
-  readonly terms: readonly Term[];
-  readonly commit?: number;
-}
-
-/** Sends node 1 entries of these terms from node 2, the leader of term 9. */
-function append(cluster: TestCluster, { prevIndex, prevTerm, terms, commit = 1 }: Append): void {
-  const entries = terms.map((term, i) => testEntry(prevIndex + 1 + i, term));
-  deliverOne(cluster, testMessage(2, 1, 9, { kind: "append", prevIndex, prevTerm, entries, commit }));
-}
-
-/** The responses to appends so far. A rejection hints at the last entry that may match. */
-function responses(cluster: TestCluster): string[] {
-  return cluster.sent.filter((message) => message.kind === "append_response").map((
-    { ok, index, hintIndex, hintTerm },
-  ) => ok ? `ok ${index}` : `rejected ${index}, try ${hintIndex} of term ${hintTerm}`);
-}
-
-function appendCountTo(cluster: TestCluster, id: number): number {
-  return cluster.sent.filter(({ to, kind }) => to === id && kind === "append").length;
-}
-
-function assertAllCommitted(cluster: TestCluster, index: number): void {
-  for (const id of [1, 2, 3]) assertEquals(coreAt(cluster, id).commit, index, `node ${id}`);
-}
-
+// Each request is an append from the leader of term 9, with entries of `terms` after the entry `prevIndex`. The
+// follower has committed only entry 1, and so has the leader unless the request says otherwise.
 const FOLLOWER_CASES = [
   {
     name: "appends the next entry",
     log: [1, 2, 2],
     request: { prevIndex: 3, prevTerm: 2, terms: [9] },
-    expected: { response: "ok 4", log: [1, 2, 2, 9], commit: 1 },
+    expected: { response: { accepted: 4 }, log: [1, 2, 2, 9], commit: 1 },
   },
   {
     name: "acknowledges an empty append",
     log: [1, 2, 2],
     request: { prevIndex: 3, prevTerm: 2, terms: [] },
-    expected: { response: "ok 3", log: [1, 2, 2], commit: 1 },
+    expected: { response: { accepted: 3 }, log: [1, 2, 2], commit: 1 },
   },
   {
     name: "keeps the entries after one that it already has",
     log: [1, 2, 2],
     request: { prevIndex: 1, prevTerm: 1, terms: [2] },
-    expected: { response: "ok 2", log: [1, 2, 2], commit: 1 },
+    expected: { response: { accepted: 2 }, log: [1, 2, 2], commit: 1 },
   },
   {
     name: "deletes a conflicting entry with all that follow it",
     log: [1, 2, 2],
     request: { prevIndex: 1, prevTerm: 1, terms: [3] },
-    expected: { response: "ok 2", log: [1, 3], commit: 1 },
+    expected: { response: { accepted: 2 }, log: [1, 3], commit: 1 },
   },
   {
     name: "finds a conflict in the middle of an append",
     log: [1, 2, 2],
     request: { prevIndex: 1, prevTerm: 1, terms: [2, 3, 4] },
-    expected: { response: "ok 4", log: [1, 2, 3, 4], commit: 1 },
+    expected: { response: { accepted: 4 }, log: [1, 2, 3, 4], commit: 1 },
   },
   {
     name: "rejects an append that would leave a gap, hinting at its last entry",
     log: [1, 2, 2],
     request: { prevIndex: 7, prevTerm: 3, terms: [9] },
-    expected: { response: "rejected 7, try 3 of term 2", log: [1, 2, 2], commit: 1 },
+    expected: { response: { rejected: 7, hint: { index: 3, term: 2 } }, log: [1, 2, 2], commit: 1 },
   },
   {
     name: "rejects an append after a conflicting entry, hinting past the whole term",
     log: [1, 2, 5, 5],
     request: { prevIndex: 4, prevTerm: 3, terms: [9] },
-    expected: { response: "rejected 4, try 2 of term 2", log: [1, 2, 5, 5], commit: 1 },
+    expected: { response: { rejected: 4, hint: { index: 2, term: 2 } }, log: [1, 2, 5, 5], commit: 1 },
   },
   {
     name: "commits no further than the append has confirmed its log",
     log: [1, 2, 2],
     request: { prevIndex: 1, prevTerm: 1, terms: [2], commit: 9 },
-    expected: { response: "ok 2", log: [1, 2, 2], commit: 2 },
+    expected: { response: { accepted: 2 }, log: [1, 2, 2], commit: 2 },
   },
   {
     name: "commits no further than the leader has",
     log: [1],
     request: { prevIndex: 1, prevTerm: 1, terms: [2, 2], commit: 2 },
-    expected: { response: "ok 3", log: [1, 2, 2], commit: 2 },
+    expected: { response: { accepted: 3 }, log: [1, 2, 2], commit: 2 },
   },
 ];
 
@@ -176,6 +146,7 @@ Deno.test("a committed entry can't be dropped", async (t) => {
 
   const error = assertThrows(() => append(cluster, { prevIndex: 1, prevTerm: 1, terms: [3] }), InvariantError);
 
+  assertStringIncludes(error.message, "entry 2 is committed");
   await assertWording(t, error.message);
 });
 
@@ -183,7 +154,7 @@ Deno.test("a heartbeat commits no more than the log holds", () => {
   const cluster = startFollowerWith([1, 2]);
   const body = { kind: "heartbeat", commit: 99, round: 0 } as const;
 
-  deliverOne(cluster, testMessage(2, 1, 9, body));
+  deliverToNode1(cluster, { from: 2, term: 9 }, body);
 
   assertEquals(coreAt(cluster, 1).commit, 2);
 });
@@ -206,7 +177,7 @@ Deno.test("a follower answers an append below its compacted log with its commit 
 
   append(cluster, { prevIndex: 1, prevTerm: 1, terms: [2, 2] });
 
-  assertEquals(responses(cluster), ["ok 3"]);
+  assertEquals(responses(cluster), [{ accepted: 3 }]);
 });
 
 Deno.test("a follower accepts an append that follows its last compacted entry", () => {
@@ -214,7 +185,7 @@ Deno.test("a follower accepts an append that follows its last compacted entry", 
 
   append(cluster, { prevIndex: 2, prevTerm: 2, terms: [2, 2] });
 
-  assertEquals(responses(cluster), ["ok 4"]);
+  assertEquals(responses(cluster), [{ accepted: 4 }]);
 });
 
 Deno.test("a leader's heartbeat names no commit beyond what the member is known to hold", () => {
@@ -222,12 +193,13 @@ Deno.test("a leader's heartbeat names no commit beyond what the member is known 
   electNode(cluster, 1);
   cluster.lose = ({ to, kind }) => to === 3 && kind === "append";
 
-  proposeAt(cluster, 1, 5);
+  const commandCount = 5;
+  proposeAt(cluster, 1, commandCount);
   deliverAll(cluster);
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
 
   const heartbeats = cluster.sent.filter((message) => message.kind === "heartbeat").filter(({ to }) => to === 3);
-  assertEquals(coreAt(cluster, 1).commit, FIRST_COMMIT + 5);
+  assertEquals(coreAt(cluster, 1).commit, FIRST_COMMIT + commandCount);
   assert(heartbeats.length > 0);
   for (const { commit } of heartbeats) assert(commit <= FIRST_COMMIT);
 });
@@ -239,15 +211,15 @@ Deno.test("an older term's entry commits only with one of the leader's own term 
   // Both live nodes have entry 2, of term 2. The new leader's no-op, entry 3, does not get through.
   cluster.lose = (message) => message.kind === "append" && message.entries.some(({ term }) => term > 2);
   const leader = electNode(cluster, 1);
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
 
   const response = { kind: "append_response", ok: true, index: 2, hintIndex: 0, hintTerm: 0 } as const;
-  deliverOne(cluster, testMessage(2, 1, leader.term, response));
+  deliverToNode1(cluster, { from: 2, term: leader.term }, response);
   assertEquals(leader.leader?.progress.get(2)?.match, 2);
   assertEquals(leader.commit, 1);
 
   healCluster(cluster);
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
   assertEquals(leader.commit, 3);
 });
 
@@ -257,32 +229,29 @@ function manyOf(term: Term): Term[] {
 
 // The terms are those of the entries after the configuration.
 const DIVERGED_LOGS = [
-  { name: "has only entries of an old term", leader: [...manyOf(3), ...manyOf(5)], follower: manyOf(2), maxProbes: 4 },
-  { name: "is far behind", leader: manyOf(3), follower: [], maxProbes: 3 },
-  {
-    name: "shares only a prefix",
-    leader: [...manyOf(2), ...manyOf(6)],
-    follower: [...manyOf(2), ...manyOf(4)],
-    maxProbes: 4,
-  },
-  { name: "has other terms throughout", leader: [2, 4, 6, 8, 10], follower: [2, 3, 5, 7, 9], maxProbes: 7 },
+  { name: "has only entries of an old term", leader: [...manyOf(3), ...manyOf(5)], follower: manyOf(2) },
+  { name: "is far behind", leader: manyOf(3), follower: [] },
+  { name: "shares only a prefix", leader: [...manyOf(2), ...manyOf(6)], follower: [...manyOf(2), ...manyOf(4)] },
+  { name: "has other terms throughout", leader: [2, 4, 6, 8, 10], follower: [2, 3, 5, 7, 9] },
 ];
 
-for (const { name, leader, follower, maxProbes } of DIVERGED_LOGS) {
+for (const { name, leader, follower } of DIVERGED_LOGS) {
   Deno.test(`a leader probes once per term, not per entry, to repair a log that ${name}`, () => {
     const cluster = startCores(INITIAL, {}, { 1: testDisk(INITIAL, leader), 2: testDisk(INITIAL, follower) });
     crash(cluster, 3);
 
     electNode(cluster, 1);
-    elapse(cluster, 50);
+    elapse(cluster, HEARTBEAT_MS / 2);
 
-    const rejections = responses(cluster).filter((response) => response.startsWith("rejected"));
+    const rejections = responses(cluster).filter((response) => "rejected" in response);
     assertEquals(termsOf(coreAt(cluster, 2)), termsOf(coreAt(cluster, 1)));
-    assert(rejections.length <= maxProbes, `${rejections.length} probes`);
+    const termCount = new Set(termsOf(coreAt(cluster, 1))).size;
+    assert(rejections.length <= termCount, `${rejections.length} probes for ${termCount} terms`);
   });
 }
 
-// The leader has 20 commands to send. Two of their entries fit into 70 bytes, and the fourth reaches 100 bytes.
+// `appends` is how many messages the leader sends for 20 commands before any response. An entry counts as 33 bytes: one
+// of data and 32 of overhead. So the fourth entry reaches 100 bytes, and two fit into 70.
 const FLOW_LIMITS = [
   { name: "maxInflightMessages", limits: { maxInflightMessages: 3, maxAppendEntries: 2 }, appends: 3 },
   {
@@ -303,12 +272,13 @@ for (const { name, limits, appends } of FLOW_LIMITS) {
     electNode(cluster, 1);
     const appendsBefore = appendCountTo(cluster, 2);
 
-    proposeAt(cluster, 1, 20);
+    const commandCount = 20;
+    proposeAt(cluster, 1, commandCount);
     assertEquals(appendCountTo(cluster, 2) - appendsBefore, appends);
 
     deliverAll(cluster);
     elapse(cluster, COMMIT_NOTIFY_DELAY_MS);
-    assertEquals(coreAt(cluster, 2).commit, FIRST_COMMIT + 20);
+    assertEquals(coreAt(cluster, 2).commit, FIRST_COMMIT + commandCount);
   });
 }
 
@@ -316,13 +286,14 @@ for (const kind of ["append", "append_response", "heartbeat"]) {
   Deno.test(`replication recovers from lost ${kind} messages without new proposals`, () => {
     const cluster = startWithLeader({ maxInflightMessages: 2, maxAppendEntries: 1 });
     cluster.lose = (message) => message.kind === kind;
-    proposeAt(cluster, 1, 5);
+    const commandCount = 5;
+    proposeAt(cluster, 1, commandCount);
     deliverAll(cluster);
 
     healCluster(cluster);
-    elapse(cluster, 1500);
+    elapse(cluster, 1.5 * ELECTION_TIMEOUT_MS);
 
-    assertAllCommitted(cluster, FIRST_COMMIT + 5);
+    assertAllCommitted(cluster, FIRST_COMMIT + commandCount);
   });
 }
 
@@ -335,15 +306,17 @@ function scrambleMessages({ wire }: TestCluster): void {
 Deno.test("reordered and duplicated messages still commit every entry on every node", () => {
   const cluster = startCores("1 2 3", { maxAppendEntries: 1 });
   electNode(cluster, 1);
+  const rounds = 20;
+  const commandsPerRound = 3;
 
-  for (let round = 0; round < 20; round++) {
-    proposeAt(cluster, 1, 3);
+  for (let round = 0; round < rounds; round++) {
+    proposeAt(cluster, 1, commandsPerRound);
     scrambleMessages(cluster);
     deliverAll(cluster);
   }
-  elapse(cluster, 500);
+  elapse(cluster, 5 * HEARTBEAT_MS);
 
-  assertAllCommitted(cluster, FIRST_COMMIT + 20 * 3);
+  assertAllCommitted(cluster, FIRST_COMMIT + rounds * commandsPerRound);
 });
 
 Deno.test("a deposed leader's uncommitted entries are discarded without a trace", () => {
@@ -353,9 +326,9 @@ Deno.test("a deposed leader's uncommitted entries are discarded without a trace"
   isolate(cluster, 1);
   proposeAt(cluster, 1, count, bytes);
 
-  elapse(cluster, 3000);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS);
   healCluster(cluster);
-  elapse(cluster, 3000);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS);
 
   const leader = present([1, 2, 3].map((id) => coreAt(cluster, id)).find(({ role }) => role === "leader"), "a leader");
   assertEquals(termsOf(coreAt(cluster, 1)), termsOf(leader));
@@ -366,17 +339,21 @@ Deno.test("a follower catches up if its response arrives just as the leader comp
   const cluster = startWithLeader({ maxInflightMessages: 1, maxAppendEntries: 4 });
   const leader = coreAt(cluster, 1);
   cluster.lose = ({ to, kind }) => to === 2 && kind === "append";
-  proposeAt(cluster, 1, 40);
+  const commandCount = 40;
+  proposeAt(cluster, 1, commandCount);
   deliverAll(cluster);
-  cluster.nowMs += 100;
+  // After this pause, a response from node 2 makes the leader probe it again.
+  cluster.nowMs += HEARTBEAT_MS;
   const { term, commit: index } = leader;
   const { index: configurationIndex, configuration } = latestConfiguration(leader.configurations);
   const snapshot = { index, term, configuration, configurationIndex, sizeBytes: 10 };
-  const message = testMessage(2, 1, term, { kind: "heartbeat_response", round: 1 });
+  const follower = 2;
+  const message = testMessage(follower, leader.id, term, { kind: "heartbeat_response", round: 1 });
 
+  // The compaction and the response are handled in one step, before the leader sends anything.
   stepCore(cluster, 1, { kind: "snapshot_taken", snapshot }, { kind: "message", message });
   healCluster(cluster);
-  elapse(cluster, 1000);
+  elapse(cluster, ELECTION_TIMEOUT_MS);
 
   assertEquals(coreAt(cluster, 2).commit, leader.commit);
 });
@@ -395,6 +372,7 @@ Deno.test("the heartbeats of frequent reads do not repeat a probe that the follo
     deliverAll(cluster);
   }
 
+  // The probe may be repeated once per retry interval, and no time has passed.
   assert(appendCountTo(cluster, 2) <= appendsBefore + 1);
 });
 
@@ -405,7 +383,7 @@ Deno.test("learners do not count toward the commit quorum", () => {
   crash(cluster, 3);
 
   proposeAt(cluster, 1);
-  elapse(cluster, 200);
+  elapse(cluster, 2 * HEARTBEAT_MS);
 
   assertEquals(leader.leader?.progress.get(4)?.match, FIRST_COMMIT + 1);
   assertEquals(leader.commit, FIRST_COMMIT);
@@ -420,7 +398,49 @@ Deno.test("a leader keeps no overdue timer for a follower that exits while its n
 
   isolate(cluster, 3);
   stepCore(cluster, 1, { kind: "peer_gone", peer: 3 });
-  elapse(cluster, 50);
+  elapse(cluster, HEARTBEAT_MS / 2);
 
   assertGreater(nextDeadlineMs(coreAt(cluster, 1)), cluster.nowMs);
 });
+
+/** A cluster that node 1 has led for a few heartbeats. */
+function startWithLeader(options: Partial<CoreOptions> = {}, members = "1 2 3"): TestCluster {
+  const cluster = startCores(members, options);
+  electNode(cluster, 1);
+  elapse(cluster, 2 * HEARTBEAT_MS);
+  return cluster;
+}
+
+interface Append {
+  readonly prevIndex: number;
+  readonly prevTerm: Term;
+  readonly terms: readonly Term[];
+  readonly commit?: number;
+}
+
+/** Sends node 1 entries of these terms from node 2, the leader of term 9. */
+function append(cluster: TestCluster, { prevIndex, prevTerm, terms, commit = 1 }: Append): void {
+  const entries = terms.map((term, i) => testEntry(prevIndex + 1 + i, term));
+  deliverToNode1(cluster, { from: 2, term: 9 }, { kind: "append", prevIndex, prevTerm, entries, commit });
+}
+
+function deliverToNode1(cluster: TestCluster, { from, term }: { from: number; term: Term }, body: MessageBody): void {
+  deliverOne(cluster, testMessage(from, 1, term, body));
+}
+
+/** The responses to appends so far. A rejection hints at the last entry that may match. */
+function responses(cluster: TestCluster): { accepted?: number; rejected?: number; hint?: object }[] {
+  return cluster.sent
+    .filter((message) => message.kind === "append_response")
+    .map(({ ok, index, hintIndex, hintTerm }) =>
+      ok ? { accepted: index } : { rejected: index, hint: { index: hintIndex, term: hintTerm } }
+    );
+}
+
+function appendCountTo(cluster: TestCluster, id: number): number {
+  return cluster.sent.filter(({ to, kind }) => to === id && kind === "append").length;
+}
+
+function assertAllCommitted(cluster: TestCluster, index: number): void {
+  for (const id of [1, 2, 3]) assertEquals(coreAt(cluster, id).commit, index, `node ${id}`);
+}

@@ -56,7 +56,7 @@ Deno.test("changing the timeouts on one member at a time causes no election", ()
   for (const timeouts of [faster, slower, original]) {
     for (const id of [1, 2, 3]) {
       changeOptions(cluster, id, timeouts);
-      elapse(cluster, 600);
+      elapse(cluster, 2 * faster.electionTimeoutMs); // Long enough for the shortest timeout to expire.
     }
   }
 

@@ -33,6 +33,11 @@ import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 import type { CoreOptions, NodeId } from "./types.ts";
 
+// The timeouts of the simulated nodes.
+const HEARTBEAT_MS = 100;
+const ELECTION_TIMEOUT_MS = 1000;
+const CHUNK_RETRY_MS = 1000;
+
 const MEMBERS = testConfiguration("1 2 3");
 /** The snapshot that tests send by hand. It has two chunks, at offsets 0 and 4. */
 const SNAPSHOT = { index: 9, term: 1, configuration: MEMBERS, configurationIndex: 1, sizeBytes: 8 };
@@ -42,50 +47,18 @@ const RECEIVER = 2;
 const LEADER = 1;
 /** The member that has missed entries which the leader no longer has. */
 const LAGGARD = 3;
-/** The index of the snapshot that {@linkcode clusterWithLaggard} takes. */
-const LEADER_SNAPSHOT_INDEX = 32;
+const MISSED_ENTRIES = 30;
+/** The index of the snapshot that {@linkcode clusterWithLaggard} takes, after the two initial entries and those. */
+const LEADER_SNAPSHOT_INDEX = 2 + MISSED_ENTRIES;
 
-/** Delivers one chunk of {@linkcode SNAPSHOT} to the receiver. */
-function deliverChunk(cluster: TestCluster, chunk: { from: NodeId; term: number; offset: number }): void {
-  const body = { kind: "snapshot_chunk", snapshot: SNAPSHOT, offset: chunk.offset, data: new Uint8Array(4) } as const;
-  deliverOne(cluster, testMessage(chunk.from, RECEIVER, chunk.term, body));
-}
-
-/** Delivers an append from member 1 to the receiver. The entry before `entries` is of term 1. */
-function deliverAppend(
-  cluster: TestCluster,
-  { term, ...append }: { term: number; prevIndex: number; entries: Entry[]; commit: number },
-): void {
-  deliverOne(cluster, testMessage(1, RECEIVER, term, { kind: "append", prevTerm: 1, ...append }));
-}
-
-/** Tells the receiver that its disk has written {@linkcode SNAPSHOT} up to `nextOffset`. */
-function reportWritten(cluster: TestCluster, { nextOffset }: { nextOffset: number }): void {
-  stepCore(cluster, RECEIVER, { kind: "chunk_written", index: SNAPSHOT.index, nextOffset });
-}
-
-/** The kinds of snapshot I/O that the receiver is waiting for. */
-function pendingCommands(cluster: TestCluster): string[] {
-  return coreNode(cluster, RECEIVER).commands.map(({ kind }) => kind);
-}
-
-/** The offsets of the snapshot chunks sent so far. */
-function sentOffsets(cluster: TestCluster): number[] {
-  return cluster.sent.filter((message) => message.kind === "snapshot_chunk").map(({ offset }) => offset);
-}
-
-function snapshotResponses(cluster: TestCluster): Extract<Message, { kind: "snapshot_response" }>[] {
-  return cluster.sent.filter((message) => message.kind === "snapshot_response");
-}
-
-/** A cluster whose leader committed 30 entries and took a snapshot, while the laggard was isolated. */
+/** A cluster whose leader committed some entries and took a snapshot, while the laggard was isolated. */
 function clusterWithLaggard({ snapshotBytes }: { snapshotBytes: number }, options?: Partial<CoreOptions>): TestCluster {
   const cluster = startCores("1 2 3", options);
   electNode(cluster, LEADER);
-  elapse(cluster, 100);
+  elapse(cluster, HEARTBEAT_MS);
 
   isolate(cluster, LAGGARD);
-  proposeAt(cluster, LEADER, 30);
+  proposeAt(cluster, LEADER, MISSED_ENTRIES);
   deliverAll(cluster);
   snapshotNode(cluster, LEADER, snapshotBytes);
   healCluster(cluster);
@@ -104,14 +77,14 @@ for (
     const cluster = clusterWithLaggard({ snapshotBytes });
 
     await t.step("receives the snapshot in chunks", () => {
-      elapse(cluster, 300);
+      elapse(cluster, 3 * HEARTBEAT_MS);
 
       assertEquals(sentOffsets(cluster), offsets);
     });
 
     await t.step("continues with the entries after it", () => {
       proposeAt(cluster, LEADER, 3);
-      elapse(cluster, 200);
+      elapse(cluster, 2 * HEARTBEAT_MS);
 
       assertEquals(coreAt(cluster, LAGGARD).commit, coreAt(cluster, LEADER).commit);
       assertEquals(coreAt(cluster, LAGGARD).log.baseIndex, LEADER_SNAPSHOT_INDEX);
@@ -131,14 +104,15 @@ Deno.test("a snapshot transfer completes while the leader keeps taking newer sna
   const cluster = clusterWithLaggard({ snapshotBytes });
   coreNode(cluster, LEADER).autoSnapshot = false;
 
+  // The leader reads one chunk per round, so the ten chunks span many newer snapshots.
   for (let round = 0; round < 15; round++) {
-    elapse(cluster, 100);
+    elapse(cluster, HEARTBEAT_MS);
     proposeAt(cluster, LEADER);
     deliverAll(cluster);
     snapshotNode(cluster, LEADER, snapshotBytes);
     runSnapshotCommands(cluster, LEADER);
   }
-  elapse(cluster, 200);
+  elapse(cluster, 2 * HEARTBEAT_MS);
 
   assertEquals(coreAt(cluster, LAGGARD).commit, coreAt(cluster, LEADER).commit);
 });
@@ -148,7 +122,7 @@ Deno.test("a lost snapshot chunk is sent again", () => {
   // Only the second chunk that is sent gets lost.
   cluster.lose = ({ kind }) => kind === "snapshot_chunk" && sentOffsets(cluster).length === 2;
 
-  elapse(cluster, 2500);
+  elapse(cluster, 2.5 * CHUNK_RETRY_MS);
 
   assertEquals(sentOffsets(cluster), [0, 4, 4, 8]);
   assertEquals(coreAt(cluster, LAGGARD).commit, LEADER_SNAPSHOT_INDEX);
@@ -162,7 +136,7 @@ Deno.test("duplicate snapshot responses do not multiply the chunks", () => {
     return false;
   };
 
-  elapse(cluster, 500);
+  elapse(cluster, 5 * HEARTBEAT_MS);
 
   assertEquals(coreAt(cluster, LAGGARD).commit, LEADER_SNAPSHOT_INDEX);
   // The snapshot has three chunks, and one may be repeated.
@@ -174,12 +148,12 @@ for (const [role, id] of [["sender", LEADER], ["receiver", LAGGARD]] as const) {
     const cluster = clusterWithLaggard({ snapshotBytes: 40 });
     // The transfer stalls after four of its ten chunks.
     cluster.lose = ({ kind, to }) => kind === "snapshot_chunk" && to === LAGGARD && sentOffsets(cluster).length > 4;
-    elapse(cluster, 200);
+    elapse(cluster, 2 * HEARTBEAT_MS);
 
     crash(cluster, id);
     restartCore(cluster, id);
     healCluster(cluster);
-    elapse(cluster, 6000);
+    elapse(cluster, 6 * ELECTION_TIMEOUT_MS);
 
     assertEquals(coreAt(cluster, 2).commit, coreAt(cluster, LEADER).commit);
     assertEquals(coreAt(cluster, LAGGARD).commit, coreAt(cluster, LEADER).commit);
@@ -268,7 +242,7 @@ Deno.test("a node does not append, commit or campaign until it has installed a s
 
   deliverAppend(cluster, { term: 2, prevIndex: 1, entries: [testEntry(2, 2)], commit: 2 });
   deliverOne(cluster, testMessage(1, RECEIVER, 2, { kind: "timeout_now" }));
-  elapse(cluster, 3000, [RECEIVER]);
+  elapse(cluster, 3 * ELECTION_TIMEOUT_MS, [RECEIVER]);
 
   assertEquals(node.core.role, "follower");
   assertEquals(node.core.commit, 1);
@@ -303,6 +277,7 @@ function clusterWithOvertakenWrite(): TestCluster {
 Deno.test("a chunk that arrives while a snapshot is being installed is ignored", () => {
   const cluster = clusterWithOvertakenWrite();
 
+  // These are the two chunks of the snapshot. The third, from the leader of term 4, has added nothing.
   assertEquals(pendingCommands(cluster), ["write_chunk", "write_chunk", "install"]);
 });
 
@@ -313,41 +288,57 @@ Deno.test("a write that began before a snapshot was installed does not mark late
   assertEquals(lastIndex(log), SNAPSHOT.index);
   deliverAppend(cluster, { term: 4, prevIndex: 9, entries: [testEntry(10, 3), testEntry(11, 3)], commit: 9 });
 
-  persist(cluster, RECEIVER, 1); // Only the oldest write completes.
+  persist(cluster, RECEIVER, 1); // Only the oldest write completes: that of the replaced entries 2 to 13.
 
   assertEquals(log.stableIndex, SNAPSHOT.index);
   assertEquals(lastIndex(log), 11);
 });
 
-// The leader appends `appended` entries after its snapshot at index 32, and takes another one. It normally keeps two
-// trailing entries, and up to 20 for a member that is receiving a snapshot. An entry counts as 33 bytes.
+/** One byte of data and 32 of overhead. */
+const ENTRY_BYTES = 33;
+
+// The leader appends `appended` entries after its snapshot, and takes another snapshot. `kept` is how many entries then
+// stay in its log: normally two (`trailingEntries`), and up to 20 (`maxTrailingEntries`) while it is sending the
+// earlier snapshot, whose receiver will need them next.
 const COMPACTIONS = [
-  { name: "keeps the trailing entries", isSending: false, appended: 10, baseIndex: 40 },
-  { name: "keeps no more than trailingBytes", isSending: false, appended: 10, trailingBytes: 65, baseIndex: 41 },
-  { name: "keeps what follows a snapshot in transfer", isSending: true, appended: 10, baseIndex: 32 },
-  { name: "exceeds trailingBytes for a transfer", isSending: true, appended: 10, trailingBytes: 65, baseIndex: 32 },
-  { name: "keeps at most maxTrailingEntries for a transfer", isSending: true, appended: 25, baseIndex: 37 },
+  { name: "keeps the trailing entries", isSending: false, appended: 10, kept: 2 },
+  {
+    name: "keeps no more than trailingBytes",
+    isSending: false,
+    appended: 10,
+    trailingBytes: 2 * ENTRY_BYTES - 1,
+    kept: 1,
+  },
+  { name: "keeps what follows a snapshot in transfer", isSending: true, appended: 10, kept: 10 },
+  {
+    name: "exceeds trailingBytes for a transfer",
+    isSending: true,
+    appended: 10,
+    trailingBytes: 2 * ENTRY_BYTES - 1,
+    kept: 10,
+  },
+  { name: "keeps at most maxTrailingEntries for a transfer", isSending: true, appended: 25, kept: 20 },
   {
     name: "keeps at most maxTrailingBytes for a transfer",
     isSending: true,
     appended: 10,
-    maxTrailingBytes: 5 * 33,
-    baseIndex: 37,
+    maxTrailingBytes: 5 * ENTRY_BYTES,
+    kept: 5,
   },
 ];
 
-for (const { name, isSending, appended, baseIndex, ...options } of COMPACTIONS) {
+for (const { name, isSending, appended, kept, ...options } of COMPACTIONS) {
   Deno.test(`compaction ${name}`, () => {
     const cluster = clusterWithLaggard({ snapshotBytes: 40 }, options);
     // A transfer stays in progress if the leader's disk never reads a chunk.
     coreNode(cluster, LEADER).autoSnapshot = !isSending;
-    elapse(cluster, isSending ? 200 : 500);
+    elapse(cluster, (isSending ? 2 : 5) * HEARTBEAT_MS);
     proposeAt(cluster, LEADER, appended);
     deliverAll(cluster);
 
     snapshotNode(cluster, LEADER);
 
-    assertEquals(coreAt(cluster, LEADER).log.baseIndex, baseIndex);
+    assertEquals(coreAt(cluster, LEADER).log.baseIndex, LEADER_SNAPSHOT_INDEX + appended - kept);
   });
 }
 
@@ -360,7 +351,8 @@ Deno.test("compaction keeps committed entries that are not durable on this node 
 
   snapshotNode(cluster, LEADER);
 
-  assertEquals(leader.commit, 12);
+  // The followers have committed the ten commands, but the leader's own disk has only the two initial entries.
+  assertEquals(leader.commit, 2 + 10);
   assertEquals(leader.log.stableIndex, 2);
   assertEquals(leader.log.baseIndex, 2);
 });
@@ -392,16 +384,16 @@ Deno.test("a leader whose snapshot is unreadable", async (t) => {
   // The steps share a cluster, and run in order.
   const cluster = clusterWithFreshSnapshot({ autoSnapshot: false });
   const leader = coreAt(cluster, LEADER);
-  elapse(cluster, 300);
+  elapse(cluster, 3 * HEARTBEAT_MS);
 
   await t.step("reads it again only after a pause of a second", () => {
     assertEquals(failPendingReads(cluster), 1);
     assertEquals(failPendingReads(cluster), 0);
 
-    elapse(cluster, 900);
+    elapse(cluster, CHUNK_RETRY_MS - HEARTBEAT_MS);
     assertEquals(failPendingReads(cluster), 0);
 
-    elapse(cluster, 200);
+    elapse(cluster, 2 * HEARTBEAT_MS);
     assertEquals(failPendingReads(cluster), 1);
   });
 
@@ -412,7 +404,7 @@ Deno.test("a leader whose snapshot is unreadable", async (t) => {
   await t.step("catches the follower up with the newer snapshot", () => {
     snapshotNode(cluster, LEADER);
     coreNode(cluster, LEADER).autoSnapshot = true;
-    elapse(cluster, 1500);
+    elapse(cluster, 1.5 * CHUNK_RETRY_MS);
 
     assertEquals(coreAt(cluster, LAGGARD).commit, leader.commit);
   });
@@ -422,7 +414,40 @@ Deno.test("a leadership transfer continues once a snapshot has caught the target
   const cluster = clusterWithFreshSnapshot({ autoSnapshot: true });
 
   stepCore(cluster, LEADER, { kind: "transfer", target: LAGGARD });
-  elapse(cluster, 900);
+  elapse(cluster, ELECTION_TIMEOUT_MS - HEARTBEAT_MS); // Too short for an ordinary election.
 
   assertEquals(coreAt(cluster, LAGGARD).role, "leader");
 });
+
+/** Delivers one chunk of {@linkcode SNAPSHOT} to the receiver. */
+function deliverChunk(cluster: TestCluster, chunk: { from: NodeId; term: number; offset: number }): void {
+  const body = { kind: "snapshot_chunk", snapshot: SNAPSHOT, offset: chunk.offset, data: new Uint8Array(4) } as const;
+  deliverOne(cluster, testMessage(chunk.from, RECEIVER, chunk.term, body));
+}
+
+/** Delivers an append from member 1 to the receiver. The entry before `entries` is of term 1. */
+function deliverAppend(
+  cluster: TestCluster,
+  { term, ...append }: { term: number; prevIndex: number; entries: Entry[]; commit: number },
+): void {
+  deliverOne(cluster, testMessage(1, RECEIVER, term, { kind: "append", prevTerm: 1, ...append }));
+}
+
+/** Tells the receiver that its disk has written {@linkcode SNAPSHOT} up to `nextOffset`. */
+function reportWritten(cluster: TestCluster, { nextOffset }: { nextOffset: number }): void {
+  stepCore(cluster, RECEIVER, { kind: "chunk_written", index: SNAPSHOT.index, nextOffset });
+}
+
+/** The kinds of snapshot I/O that the receiver is waiting for. */
+function pendingCommands(cluster: TestCluster): string[] {
+  return coreNode(cluster, RECEIVER).commands.map(({ kind }) => kind);
+}
+
+/** The offsets of the snapshot chunks sent so far. */
+function sentOffsets(cluster: TestCluster): number[] {
+  return cluster.sent.filter((message) => message.kind === "snapshot_chunk").map(({ offset }) => offset);
+}
+
+function snapshotResponses(cluster: TestCluster): Extract<Message, { kind: "snapshot_response" }>[] {
+  return cluster.sent.filter((message) => message.kind === "snapshot_response");
+}
