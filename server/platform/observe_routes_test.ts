@@ -2,7 +2,6 @@
 import { assertEquals, assertGreater } from "@std/assert";
 import { type ApiTestNode, withNode } from "../../tests/kits/server/api/api_kit.ts";
 
-const LOG_WARNINGS = ["--log-level=warning"];
 const COUNTER = 'pgraft_proposals_total{outcome="applied"}';
 const HISTOGRAM_COUNT = "pgraft_commit_duration_seconds_count";
 const GAUGE = "pgraft_has_leader";
@@ -36,7 +35,7 @@ Deno.test("PUT /v1/log-level", (t) =>
 
       assertEquals(await getLogLevels(node), { effective: "warning", configured: "warning" });
     });
-  }, LOG_WARNINGS));
+  }, ["--log-level=warning"]));
 
 Deno.test("POST /v1/metrics/reset zeroes every kind of metric except gauges", () =>
   withNode(async (node) => {
@@ -50,5 +49,5 @@ Deno.test("POST /v1/metrics/reset zeroes every kind of metric except gauges", ()
     assertEquals(status, 200);
     assertEquals(await getMetric(node, COUNTER), 0);
     assertEquals(await getMetric(node, HISTOGRAM_COUNT), 0);
-    assertEquals(await getMetric(node, GAUGE), 1);
+    assertEquals(await getMetric(node, GAUGE), 1, "the node still has a leader");
   }));

@@ -39,6 +39,7 @@ Deno.test("the notifier sends each message only once", () => {
   const { notifier, clock, systemd } = startNotifier();
   let status = "Standby";
 
+  // Until ready(), the status is "Starting". Each status lasts for several intervals, in which it could be repeated.
   clock.pass(2 * INTERVAL_MS);
   notifier.ready(() => status);
   status = "Primary";

@@ -32,31 +32,24 @@ const PERMISSIONS = [
 
 Deno.test("a new token", (t) =>
   withNode(async (node) => {
-    await t.step("is pgraft_ followed by 32 bytes in base64url", async () => {
-      const token = await createToken(node, "any", "read");
-
-      assertMatch(token, /^pgraft_[\w-]{43}$/);
-    });
-
     for (const { permission, statuses } of PERMISSIONS) {
-      await t.step(`with the permission ${permission} grants exactly that`, async () => {
-        const token = await createToken(node, permission, permission);
+      const name = `my-${permission}-token`;
+      const token = await createToken(node, name, permission);
 
+      await t.step(`with the permission ${permission} is pgraft_ followed by 32 bytes in base64url`, () => {
+        // At 6 bits each, 256 bits take 43 characters.
+        assertMatch(token, /^pgraft_[\w-]{43}$/);
+      });
+
+      await t.step(`with the permission ${permission} grants exactly that, and is named in each 403`, async () => {
         for (const [route, expected] of Object.entries(statuses)) {
-          const { status } = await requestWith(node, token, route);
+          const { status, body } = await requestWith(node, token, route);
+
           assertEquals(status, expected, route);
+          if (expected === 403) assertStringIncludes(String(body.detail), `(token ${name})`, route);
         }
       });
     }
-
-    await t.step("is named in the response to a forbidden request", async () => {
-      const token = await createToken(node, "ci", "read");
-
-      for (const route of ["POST /v1/snapshot", "GET /v1/tokens"]) {
-        const { body } = await requestWith(node, token, route);
-        assertStringIncludes(String(body.detail), "(token ci)");
-      }
-    });
   }));
 
 Deno.test("a token's lifetime", (t) =>
@@ -80,6 +73,7 @@ Deno.test("a token's lifetime", (t) =>
     });
 
     await t.step("expired and revoked tokens get the same response as a wrong one", async () => {
+      // Its millisecond passes during the requests that follow.
       const expired = await createToken(node, "expired", "read", { expires_in_ms: 1 });
       const revoked = await createToken(node, "revoked", "read");
       assertEquals((await requestWith(node, revoked, "GET /v1/status")).status, 200);
@@ -123,6 +117,7 @@ Deno.test("POST /v1/tokens", (t) =>
     });
 
     await t.step("rejects a name that is reserved or empty", async () => {
+      // This name stands for a token that a node reads from a file.
       const reserved = await node.ask("POST", "/v1/tokens", { name: "token_file", permission: "read" });
       const empty = await node.ask("POST", "/v1/tokens", { name: "", permission: "read" });
 
@@ -143,6 +138,7 @@ Deno.test("a token for the keys under app/", (t) =>
       await assertStatus(200, "PUT /v1/kv/app/a", { value: "1" });
       await assertStatus(200, "GET /v1/kv/app/a");
       await assertStatus(200, "GET /v1/kv?prefix=app/");
+      // etcd's API, which takes keys in base64.
       await assertStatus(200, "POST /v3/kv/put", { key: btoa("app/a") });
       await assertStatus(200, "DELETE /v1/kv/app/a");
     });

@@ -1,6 +1,6 @@
 // Tests the replicated table of API tokens, which is keyed by the hashes of their secrets. It has no clock: the time of
 // a command is the `createdAtMs` of its token.
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { NodeMachine } from "./state/machine.ts";
 import {
@@ -15,6 +15,7 @@ import {
   type TokenTable,
 } from "./tokens.ts";
 
+/** Compares a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** The command to create a token. By default, its hash is "hash of NAME", and it never expires. */
@@ -57,7 +58,7 @@ Deno.test("the token table rejects a name that is taken", () => {
 });
 
 Deno.test("the token table rejects the name of an expired token", () => {
-  const table = tableAfter(create("a", { expiresAtMs: 101 }));
+  const table = tableAfter(create("a", { createdAtMs: 100, expiresAtMs: 101 }));
 
   const { state, result } = apply(table, create("a", { hash: "other", createdAtMs: 500 }));
 
@@ -83,24 +84,27 @@ Deno.test("the token table reports the revocation of an unknown name", () => {
 
 const EXPIRY_MS = 1000;
 
-/** A full table. Only the token t7 expires, at {@linkcode EXPIRY_MS}. */
-function createFullTable(): TokenTable {
+/** A full table of the tokens t0, t1 and so on. Only the one named `expiring` expires, at {@linkcode EXPIRY_MS}. */
+function createFullTable({ expiring }: { expiring: string }): TokenTable {
   const names = Array.from({ length: MAX_TOKENS }, (_, n) => `t${n}`);
-  return tableAfter(...names.map((name) => create(name, { expiresAtMs: name === "t7" ? EXPIRY_MS : null })));
+  return tableAfter(...names.map((name) => create(name, { expiresAtMs: name === expiring ? EXPIRY_MS : null })));
 }
 
 Deno.test("a full token table rejects a new token while none has expired", async (t) => {
-  const full = createFullTable();
+  const full = createFullTable({ expiring: "t7" });
 
   const { state, result } = apply(full, create("new", { createdAtMs: EXPIRY_MS - 1 }));
 
   assertEquals(state, full);
   assert(result.kind === "refused");
+  assertStringIncludes(result.why, `The limit of ${MAX_TOKENS} tokens has been reached`);
   await assertWording(t, result.why);
 });
 
 Deno.test("a full token table evicts an expired token for a new one", () => {
-  const { state } = apply(createFullTable(), create("new", { createdAtMs: EXPIRY_MS }));
+  const full = createFullTable({ expiring: "t7" });
+
+  const { state } = apply(full, create("new", { createdAtMs: EXPIRY_MS }));
 
   assertEquals(state.size, MAX_TOKENS);
   assertEquals(state.has("hash of t7"), false);

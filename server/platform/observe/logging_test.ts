@@ -20,7 +20,7 @@ function textOutput(): TextOutput {
   return { write: (bytes) => Promise.resolve(write(bytes)), writeSync: write, text: () => text };
 }
 
-/** Configures logging (by default as text, from the level info), runs `act`, and returns the lines written. */
+/** Configures logging (by default as text, from the level info, for node1), runs `act`, and returns its lines. */
 async function linesOf(options: Partial<LoggingOptions>, act: (logging: Logging) => void): Promise<string[]> {
   const output = textOutput();
   const logging = configureLogging({
@@ -48,7 +48,7 @@ function untimed(line: string | undefined): string {
 }
 
 Deno.test("a line of text has level, node, category, message and fields", async () => {
-  const lines = await linesOf({ format: "text" }, () => {
+  const lines = await linesOf({ format: "text", node: { id: 1, name: "node1" } }, () => {
     const log = logger(["raft", "peers"]);
     log.info("some_event", "A peer has connected", { peer: 2, term: 3, address: "127.0.0.1:7402" });
     log.warning("some_event", "Slow", { reason: "a b", none: undefined, list: [1, "x"] });
@@ -68,7 +68,7 @@ async function lineOf(options: Partial<LoggingOptions>, act: () => void): Promis
 }
 
 Deno.test("a line of JSON has time, level, node, category, message and fields", async () => {
-  const line = await lineOf({ format: "json" }, () => {
+  const line = await lineOf({ format: "json", node: { id: 1, name: "node1" } }, () => {
     logger("raft").error("some_event", "Failed", { term: 3, peer: 2 });
   });
 
@@ -87,7 +87,7 @@ Deno.test("a line of JSON has time, level, node, category, message and fields", 
 });
 
 Deno.test("a line of JSON renames fields that collide with its own", async () => {
-  const line = await lineOf({ format: "json" }, () => {
+  const line = await lineOf({ format: "json", node: { id: 1, name: "node1" } }, () => {
     logger("raft").error("some_event", "Failed", { level: "high", node: 9 });
   });
 

@@ -9,6 +9,7 @@ const ONLY_AS_ROOT = { ignore: Deno.uid() !== 0 };
 const LOW_PORT = 623;
 // Capability sets, as /proc shows them.
 const NO_CAPABILITIES = "0".repeat(16);
+/** Only bit 10, the capability to listen on low ports. */
 const CAP_NET_BIND_SERVICE = "400".padStart(16, "0");
 
 /** The fields of /proc/PID/status with the IDs, and the inheritable, permitted, effective and ambient capabilities. */
@@ -62,40 +63,9 @@ console.log(JSON.stringify({
 }));
 `;
 
-async function runAs(account: OsAccount, { lowPorts }: { lowPorts: boolean }): Promise<Report> {
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-user-" });
-  try {
-    const program = join(directory, "program.js");
-    const rootFile = join(directory, "secret");
-    await Deno.writeTextFile(program, PROGRAM);
-    await Deno.writeTextFile(rootFile, "root's own", { mode: 0o600 });
-    const args = ["run", "-A", program, JSON.stringify({ account, lowPorts, rootFile })];
-    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args }).output();
-    if (stdout.length === 0) throw new Error(new TextDecoder().decode(stderr));
-    return JSON.parse(new TextDecoder().decode(stdout));
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
-}
-
-/** The credentials of a process that runs as this user, with the user's groups and without capabilities. */
-async function plainCredentialsOf({ name, uid, gid }: OsAccount): Promise<Credentials> {
-  const { stdout } = await new Deno.Command("id", { args: ["-G", name] }).output();
-  const groups = new TextDecoder().decode(stdout).trim().split(" ").map(Number);
-  return {
-    // The real, effective, saved and file system IDs.
-    Uid: Array(4).fill(uid).join("\t"),
-    Gid: Array(4).fill(gid).join("\t"),
-    Groups: groups.sort((a, b) => a - b).join(" "),
-    CapInh: NO_CAPABILITIES,
-    CapPrm: NO_CAPABILITIES,
-    CapEff: NO_CAPABILITIES,
-    CapAmb: NO_CAPABILITIES,
-  };
-}
-
 Deno.test("becomeUser()", ONLY_AS_ROOT, async (t) => {
   const account = present(findAccount("postgres") ?? findAccount("nobody"), "a user to become");
+  // The user's IDs and groups, and no capabilities.
   const plain = await plainCredentialsOf(account);
 
   const report = await runAs(account, { lowPorts: false });
@@ -153,3 +123,36 @@ Deno.test("becomeUser() with lowPorts", ONLY_AS_ROOT, async (t) => {
     assertEquals(report.canChildReadEnvironment, false);
   });
 });
+
+/** Runs {@linkcode PROGRAM}, which passes both arguments to becomeUser(). */
+async function runAs(account: OsAccount, { lowPorts }: { lowPorts: boolean }): Promise<Report> {
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-user-" });
+  try {
+    const program = join(directory, "program.js");
+    const rootFile = join(directory, "secret");
+    await Deno.writeTextFile(program, PROGRAM);
+    await Deno.writeTextFile(rootFile, "root's own", { mode: 0o600 });
+    const args = ["run", "-A", program, JSON.stringify({ account, lowPorts, rootFile })];
+    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args }).output();
+    if (stdout.length === 0) throw new Error(new TextDecoder().decode(stderr));
+    return JSON.parse(new TextDecoder().decode(stdout));
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+}
+
+/** The credentials of a process that runs as this user, with the user's groups and without capabilities. */
+async function plainCredentialsOf({ name, uid, gid }: OsAccount): Promise<Credentials> {
+  const { stdout } = await new Deno.Command("id", { args: ["-G", name] }).output();
+  const groups = new TextDecoder().decode(stdout).trim().split(" ").map(Number);
+  return {
+    // The real, effective, saved and file system IDs.
+    Uid: Array(4).fill(uid).join("\t"),
+    Gid: Array(4).fill(gid).join("\t"),
+    Groups: groups.sort((a, b) => a - b).join(" "),
+    CapInh: NO_CAPABILITIES,
+    CapPrm: NO_CAPABILITIES,
+    CapEff: NO_CAPABILITIES,
+    CapAmb: NO_CAPABILITIES,
+  };
+}

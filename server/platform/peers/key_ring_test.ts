@@ -58,6 +58,7 @@ Deno.test("next() stores a limited number of key pairs", () =>
     const ring = await openKeyRing(directory);
     let registered = await ring.next(undefined);
 
+    // With the first pair, this makes one more than the limit.
     for (let count = 0; count < MAX_KEY_PAIRS; count++) {
       const successor = await ring.next(registered);
       assertNotEquals(successor, registered);

@@ -89,7 +89,7 @@ Deno.test("a snapshot has exactly the keys from before it was begun", () => {
   // Results vary in size, because those above 256 bytes are tracked separately.
   for (const [n, key] of earlyKeys.entries()) table.store(key, new Uint8Array(n % 300).fill(n));
   const undisturbed = [...table.snapshot()];
-  const lateKey = keyOf(5000);
+  const lateKey = keyOf(earlyKeys.length);
 
   const pieces: Uint8Array[] = [];
   for (const piece of table.snapshot()) {
@@ -119,7 +119,7 @@ Deno.test("stateOf() reports a cancelled key as expired once the table is full",
 
 Deno.test("large results beyond the size limit are replaced with a refusal, oldest first", () => {
   const result = new Uint8Array(MB);
-  const excess = 4;
+  const excess = 4; // Any number would do. The results of the keys 0 to 3 are dropped.
 
   const table = tableWith(MAX_RESULT_MB + excess, result);
 

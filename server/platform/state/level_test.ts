@@ -9,8 +9,7 @@ import { LEVEL, NodeMachine, valuePart } from "./machine.ts";
 import { MEMBER_TABLE } from "./member_table.ts";
 import { type Proposer, proposerOf } from "./propose.ts";
 
-const UNSUPPORTED_STATE = "requires pgraft 7.0.0";
-
+/** The next level, and the release that introduces it. */
 const FUTURE_LEVEL = { level: NEWEST_LEVEL.level + 1, since: "7.0.0" };
 /** A part of the replicated state whose negative steps need a level that this release does not have. */
 const COUNTER = valuePart<number, number, null>({
@@ -31,11 +30,6 @@ function createProposer(machine: NodeMachine): Proposer {
   return proposerOf(raft as unknown as RaftServer, machine);
 }
 
-/** Why a build that supports the levels 2 and 3 cannot run in a cluster of this level; null if it can. */
-function whyUnfitAt(level: number): string | null {
-  return whyUnfit({ min: 2, max: 3 }, { level, since: "0.9.0" });
-}
-
 const SNAPSHOT_INDEX = 1;
 
 function transferSnapshot({ from, to }: { from: NodeMachine; to: NodeMachine }): void {
@@ -44,21 +38,28 @@ function transferSnapshot({ from, to }: { from: NodeMachine; to: NodeMachine }):
   restore.done();
 }
 
+// whyUnfit() takes the range of levels that a build supports, and a cluster's level. It tells why the build cannot run
+// in that cluster, or returns null.
+
 Deno.test("whyUnfit() accepts a level in the build's range", () => {
-  assertEquals(whyUnfitAt(2), null);
-  assertEquals(whyUnfitAt(3), null);
+  assertEquals(whyUnfit({ min: 2, max: 3 }, { level: 2, since: "0.9.0" }), null);
+  assertEquals(whyUnfit({ min: 2, max: 3 }, { level: 3, since: "0.9.0" }), null);
 });
 
 Deno.test("whyUnfit() accepts a new cluster, which has no level yet", () => {
-  assertEquals(whyUnfitAt(0), null);
+  assertEquals(whyUnfit({ min: 2, max: 3 }, { level: 0, since: "0.9.0" }), null);
 });
 
 Deno.test("whyUnfit() tells how to raise a level that is too low", () => {
-  assertMatch(whyUnfitAt(1) ?? "", /reinstall the previous version, and run pgraft ctl upgrade level/);
+  const why = whyUnfit({ min: 2, max: 3 }, { level: 1, since: "0.9.0" });
+
+  assertMatch(why ?? "", /reinstall the previous version, and run pgraft ctl upgrade level/);
 });
 
 Deno.test("whyUnfit() names the version that a higher level requires", () => {
-  assertMatch(whyUnfitAt(4) ?? "", /requires pgraft 0\.9\.0 or later/);
+  const why = whyUnfit({ min: 2, max: 3 }, { level: 4, since: "0.9.0" });
+
+  assertMatch(why ?? "", /requires pgraft 0\.9\.0 or later/);
 });
 
 Deno.test("the first proposal gives a new cluster this build's level", async () => {
@@ -74,6 +75,7 @@ Deno.test("a newer node's attempt to set the first level does not raise an exist
   const machine = new NodeMachine([COUNTER]);
   await createProposer(machine).propose(COUNTER, 1);
 
+  // The log entry with which that node would give a new cluster its own level.
   applyTo(machine, LEVEL, { ...FUTURE_LEVEL, isFirst: true });
 
   assertEquals(machine.get(LEVEL), NEWEST_LEVEL);
@@ -86,6 +88,7 @@ Deno.test("a command that needs a higher level is rejected, naming the node to u
   await proposer.propose(MEMBER_TABLE, { ...member, id: 1, name: "db1", maxLevel: FUTURE_LEVEL.level });
   await proposer.propose(MEMBER_TABLE, { ...member, id: 2, name: "db2", maxLevel: NEWEST_LEVEL.level });
 
+  // A negative step needs FUTURE_LEVEL, which only db1 supports.
   await assertRejects(() => proposer.propose(COUNTER, -1), Error, "upgrade pgraft on db2, and run");
 
   assertEquals(machine.get(COUNTER), 0);
@@ -94,7 +97,7 @@ Deno.test("a command that needs a higher level is rejected, naming the node to u
 Deno.test("a log entry of a higher level fails with the version that it requires", () => {
   const machine = new NodeMachine([]);
 
-  assertThrows(() => applyTo(machine, LEVEL, FUTURE_LEVEL), Error, UNSUPPORTED_STATE);
+  assertThrows(() => applyTo(machine, LEVEL, FUTURE_LEVEL), Error, `requires pgraft ${FUTURE_LEVEL.since}`);
 });
 
 Deno.test("a snapshot of a higher level fails with the version that it requires", () => {
@@ -103,7 +106,7 @@ Deno.test("a snapshot of a higher level fails with the version that it requires"
   const piece = Uint8Array.of(LEVEL.id, ...encodedLevel);
   const restore = new NodeMachine([]).restoreFromSnapshot(SNAPSHOT_INDEX);
 
-  assertThrows(() => restore.piece(piece), Error, UNSUPPORTED_STATE);
+  assertThrows(() => restore.piece(piece), Error, `requires pgraft ${FUTURE_LEVEL.since}`);
 });
 
 Deno.test("a snapshot omits parts above the cluster's level, so older and newer builds can exchange it", () => {

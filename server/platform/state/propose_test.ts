@@ -17,6 +17,7 @@ import { IDEMPOTENCY_OK } from "./idempotency.ts";
 import { NodeMachine } from "./machine.ts";
 import { Proposer } from "./propose.ts";
 
+/** Compares a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const CALL_ID = "change 1";
@@ -63,7 +64,7 @@ type Action = "attempt A" | "attempt B" | "cancel";
 /** Commits an action, and returns whether it has succeeded. */
 async function commit({ proposer }: Group, action: Action): Promise<boolean> {
   if (action === "cancel") return await proposer.cancel(KEY, NO_CALL_DEADLINE);
-  const fingerprint = new Uint8Array(16).fill(action === "attempt A" ? 7 : 8);
+  const fingerprint = new Uint8Array(16).fill(action === "attempt A" ? 7 : 8); // Arbitrary, but different.
   const operation = { part: KV.id, data: PUT, level: 0, idempotencyKey: { key: KEY, fingerprint } };
   const [status] = await proposer.commit(operation, {});
   return status === IDEMPOTENCY_OK;
@@ -86,8 +87,9 @@ async function commitInEveryOrder(
   }
 }
 
-/** Starts an attempt at an API call. A call without an ID has no idempotency key. */
+/** Starts an attempt at an API call, by default the one with {@linkcode KEY}. A call without an ID has no key. */
 function startAttempt(id: string | null = CALL_ID): ReturnType<typeof createCallDeadline> {
+  // The clock stands still, so the deadline never passes.
   return createCallDeadline({ nowMs: () => 0, endMs: 1, signal: null, id });
 }
 
@@ -142,6 +144,7 @@ Deno.test("only the first step of an attempt claims the key", async () => {
   assertEquals(operations.map(({ idempotencyKey }) => idempotencyKey?.key ?? null), [KEY, null]);
 });
 
+// Unlike a call that consists of a single command, a call of several steps runs them again when it is retried.
 Deno.test("the steps of every attempt take effect", async () => {
   const { machine, proposer } = createGroup();
   const first = startAttempt();
@@ -185,10 +188,11 @@ Deno.test("a call may be begun again after a failed cancellation", async () => {
 
 Deno.test("a malformed key-value operation is recorded as refused, with the reason", async (t) => {
   const { machine, proposer } = createGroup();
+  const malformed = Uint8Array.of(255);
 
-  await proposer.proposeStep(KV, Uint8Array.of(255), startAttempt());
+  await proposer.proposeStep(KV, malformed, startAttempt());
 
-  assertEquals(machine.change(KEY).kind, "refused");
+  assertEquals(machine.change(KEY), { kind: "refused", why: "Malformed key-value operation" });
   await assertWording(t, machine.change(KEY));
 });
 
@@ -199,6 +203,6 @@ Deno.test("configuring a cluster that has no database yet is recorded as refused
 
   await proposer.proposeStep(CLUSTER, command, startAttempt());
 
-  assertEquals(machine.change(KEY).kind, "refused");
+  assertEquals(machine.change(KEY), { kind: "refused", why: "The database is not initialized yet" });
   await assertWording(t, machine.change(KEY));
 });
