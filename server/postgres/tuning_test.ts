@@ -1,10 +1,12 @@
-// Tests the derivation of PostgreSQL parameters from a machine's resources. Unless a test says otherwise, the machine
-// has 16 GB of memory, 8 GB of /dev/shm, 8 cores, a 500 GB SSD, and pg_stat_statements (`hasStatements`).
+// Tests the derivation of PostgreSQL parameters from a machine's resources and the parameters that are configured
+// already. Unless a test says otherwise, the machine has 16 GB of memory, 8 GB of /dev/shm, 8 cores, a 500 GB SSD, and
+// pg_stat_statements (`hasStatements`).
 import { assertEquals } from "@std/assert";
 import {
   findResourceConflict,
   type MachineResources,
   smallestOf,
+  type TunedParameter,
   tuneFor,
   tuneUnsetParameters,
   wasTuned,
@@ -18,15 +20,12 @@ function machine(change: Partial<MachineResources> = {}): MachineResources {
   return { ...sizes, cores: 8, isRotating: false, hasStatements: true, ...change };
 }
 
-function tunedValues(
-  change: Partial<MachineResources>,
-  configured: Record<string, string> = {},
-): Record<string, string> {
-  return Object.fromEntries(tuneFor(machine(change), configured).map(({ name, value }) => [name, value]));
+function byName(parameters: readonly TunedParameter[]): Record<string, string> {
+  return Object.fromEntries(parameters.map(({ name, value }) => [name, value]));
 }
 
 Deno.test("tuneFor() sizes the parameters of a typical machine", () => {
-  const values = tunedValues({});
+  const values = byName(tuneFor(machine({ memoryBytes: 16 * GB }), {}));
 
   assertEquals(values["shared_buffers"], "4GB"); // A quarter of the memory.
   assertEquals(values["work_mem"], "20MB"); // An eighth, shared by 100 connections.
@@ -35,69 +34,79 @@ Deno.test("tuneFor() sizes the parameters of a typical machine", () => {
 });
 
 Deno.test("tuneFor() rounds sizes down, so that similar machines get equal values", () => {
-  const values = tunedValues({ memoryBytes: 15.6 * GB });
+  const values = byName(tuneFor(machine({ memoryBytes: 15.6 * GB }), {}));
 
-  assertEquals(values["shared_buffers"], "3968MB");
-  assertEquals(values["effective_cache_size"], "11776MB");
+  assertEquals(values["shared_buffers"], "3968MB"); // A quarter is 3994 MB, and the step at that size is 128 MB.
+  assertEquals(values["effective_cache_size"], "11776MB"); // Three quarters are 11,981 MB, in steps of 512 MB.
 });
 
 Deno.test("tuneFor() scales down for a machine with little memory", () => {
-  const values = tunedValues({ memoryBytes: 256 * MB });
+  const values = byName(tuneFor(machine({ memoryBytes: 256 * MB }), {}));
 
-  assertEquals(values["shared_buffers"], "64MB");
+  assertEquals(values["shared_buffers"], "64MB"); // A quarter of the memory.
   assertEquals(values["work_mem"], "4MB"); // The minimum.
   assertEquals(values["max_wal_size"], "512MB"); // Twice the memory.
 });
 
 Deno.test("tuneFor() keeps the working memory within a small /dev/shm", () => {
-  const values = tunedValues({ shmBytes: 64 * MB });
+  const values = byName(tuneFor(machine({ shmBytes: 64 * MB }), {}));
 
-  assertEquals(values["work_mem"], "4MB");
-  assertEquals(values["maintenance_work_mem"], "32MB");
+  assertEquals(values["work_mem"], "4MB"); // A sixteenth of /dev/shm.
+  assertEquals(values["maintenance_work_mem"], "32MB"); // Half of it.
 });
 
 Deno.test("tuneFor() proposes the minimum max_wal_size for a small disk", () => {
-  assertEquals(tunedValues({ diskBytes: GB })["max_wal_size"], "256MB");
+  const values = byName(tuneFor(machine({ diskBytes: GB }), {}));
+
+  assertEquals(values["max_wal_size"], "256MB"); // A tenth of the disk would be less.
 });
 
 Deno.test("tuneFor() disables parallel queries on a single core", () => {
-  assertEquals(tunedValues({ cores: 1 })["max_parallel_workers_per_gather"], "0");
+  const values = byName(tuneFor(machine({ cores: 1 }), {}));
+
+  assertEquals(values["max_parallel_workers_per_gather"], "0");
 });
 
 Deno.test("tuneFor() allows at least 8 worker processes", () => {
-  assertEquals(tunedValues({ cores: 1 })["max_worker_processes"], "8");
+  const values = byName(tuneFor(machine({ cores: 1 }), {}));
+
+  assertEquals(values["max_worker_processes"], "8");
 });
 
 Deno.test("tuneFor() caps the workers on many cores", () => {
-  const values = tunedValues({ cores: 64 });
+  const values = byName(tuneFor(machine({ cores: 64 }), {}));
 
-  assertEquals(values["max_parallel_workers_per_gather"], "4");
-  assertEquals(values["autovacuum_max_workers"], "6");
+  assertEquals(values["max_parallel_workers_per_gather"], "4"); // Instead of half of the cores.
+  assertEquals(values["autovacuum_max_workers"], "6"); // Instead of a quarter.
 });
 
 Deno.test("tuneFor() makes random reads expensive on a rotating disk", () => {
-  assertEquals(tunedValues({ isRotating: true })["random_page_cost"], "4");
+  const values = byName(tuneFor(machine({ isRotating: true }), {}));
+
+  assertEquals(values["random_page_cost"], "4"); // An SSD gets 1.1.
 });
 
 Deno.test("tuneFor() divides work_mem among the configured max_connections", () => {
-  assertEquals(tunedValues({}, { max_connections: "400" })["work_mem"], "5MB");
+  const values = byName(tuneFor(machine({ memoryBytes: 16 * GB }), { max_connections: "400" }));
+
+  assertEquals(values["work_mem"], "5MB"); // An eighth of the memory, divided by 400.
 });
 
 Deno.test("tuneFor() appends pg_stat_statements to the preloaded libraries", () => {
-  const values = tunedValues({}, { shared_preload_libraries: "a, b" });
+  const values = byName(tuneFor(machine(), { shared_preload_libraries: "a, b" }));
 
   assertEquals(values["shared_preload_libraries"], "a,b,pg_stat_statements");
 });
 
 Deno.test("tuneFor() keeps preloaded libraries that include pg_stat_statements", () => {
-  const values = tunedValues({}, { shared_preload_libraries: "pg_stat_statements, b" });
+  const values = byName(tuneFor(machine(), { shared_preload_libraries: "pg_stat_statements, b" }));
 
   assertEquals(values["shared_preload_libraries"], "pg_stat_statements, b");
 });
 
 Deno.test("tuneFor() preloads pg_stat_statements only if it is known to be installed", () => {
-  assertEquals(tunedValues({ hasStatements: false })["shared_preload_libraries"], undefined);
-  assertEquals(tunedValues({ hasStatements: null })["shared_preload_libraries"], undefined);
+  assertEquals(byName(tuneFor(machine({ hasStatements: false }), {}))["shared_preload_libraries"], undefined);
+  assertEquals(byName(tuneFor(machine({ hasStatements: null }), {}))["shared_preload_libraries"], undefined);
 });
 
 Deno.test("tuneUnsetParameters() skips a configured parameter in any letter case", () => {
@@ -117,16 +126,18 @@ Deno.test("smallestOf() takes the minimum of each resource", () => {
 
 Deno.test("findResourceConflict() accepts the parameters that were tuned for the same machine", () => {
   for (const memoryBytes of [200 * MB, 256 * MB, GB, 3.7 * GB, 2048 * GB]) {
-    assertEquals(findResourceConflict(machine({ memoryBytes }), tunedValues({ memoryBytes })), null);
+    assertEquals(findResourceConflict(machine({ memoryBytes }), byName(tuneFor(machine({ memoryBytes }), {}))), null);
   }
 });
 
-const TUNED_FOR_16_GB = tunedValues({});
+/** These have shared_buffers = 4GB, and preload pg_stat_statements. */
+const TUNED_FOR_16_GB = byName(tuneFor(machine({ memoryBytes: 16 * GB }), {}));
 
 Deno.test("findResourceConflict() accepts a slightly smaller machine", () => {
   assertEquals(findResourceConflict(machine({ memoryBytes: 15 * GB }), TUNED_FOR_16_GB), null);
 });
 
+// A conflict's `setting` is the proposed fix: for shared_buffers, a quarter of the memory.
 Deno.test("findResourceConflict() warns if shared_buffers takes half of the memory", () => {
   const conflict = findResourceConflict(machine({ memoryBytes: 8 * GB }), TUNED_FOR_16_GB);
 
@@ -149,6 +160,7 @@ Deno.test("findResourceConflict() reads shared_buffers without a unit as blocks 
 });
 
 Deno.test("findResourceConflict() accepts PostgreSQL's default shared_buffers on a small machine", () => {
+  // The default of 128 MB is more than the 30% of this memory that would otherwise cause a warning.
   assertEquals(findResourceConflict(machine({ memoryBytes: 400 * MB }), {}), null);
 });
 
