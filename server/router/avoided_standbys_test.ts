@@ -88,6 +88,7 @@ Deno.test("a standby is avoided at once after a failure, but not yet reported", 
 
 Deno.test("an avoided standby is reported if its checks keep failing", async () => {
   await using router = new FakeRouter(tableWith([2, 3]));
+  router.failure = "timeout";
   router.failToConnect(2);
 
   await router.pass(LONG_FAILURE_MS);
@@ -167,7 +168,7 @@ Deno.test("a failed TLS handshake, which PostgreSQL logs, is repeated only twice
   await using router = new FakeRouter(tableWith([2]));
   router.failure = "tls";
   router.failToConnect(2);
-  // The pause grows to its maximum.
+  // The pause grows to its maximum, which for this failure is 30 seconds.
   await router.pass(MINUTE_MS);
 
   router.checkCount = 0;
@@ -178,10 +179,11 @@ Deno.test("a failed TLS handshake, which PostgreSQL logs, is repeated only twice
 
 Deno.test("a standby with a new address is used at once, even if a connect to the old one fails later", async () => {
   await using router = new FakeRouter(tableWith([2]));
-  router.failToConnect(2);
+  const oldAddress = serverOf(2);
+  router.avoided.recordFailure(oldAddress);
 
   router.offer({ ...tableWith([2]), servers: [serverOf(2, "10.0.9.9")] });
-  router.failToConnect(2);
+  router.avoided.recordFailure(oldAddress);
 
   assertEquals(router.standbys, [2]);
 });
@@ -191,6 +193,7 @@ Deno.test("a standby whose host name does not resolve is reported until it does"
   await using router = new FakeRouter(table);
   router.failure = "unresolved";
 
+  // Only the name of node 3 resolves.
   router.offer(table, { ...table, servers: [serverOf(3)] });
   await router.pass(LONG_FAILURE_MS);
   assertEquals(router.avoided.unreachable, [{ member: 2, failure: "unresolved" }]);

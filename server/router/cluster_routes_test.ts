@@ -43,15 +43,6 @@ function createRoutes(fetchVerifier: () => Promise<string>, clock = systemClock(
   });
 }
 
-/** Creates routes that have cached the password "first", which has since been changed to "second". */
-async function createRoutesWithStaleCache(): Promise<ClusterRoutes> {
-  let stored = FIRST_VERIFIER;
-  const routes = createRoutes(() => Promise.resolve(stored));
-  assertEquals(await routes.answer(loginWith("first")), FIRST_VERIFIER);
-  stored = SECOND_VERIFIER;
-  return routes;
-}
-
 Deno.test("a cached verifier is returned an hour later, even if the node is down", async () => {
   let isDown = false;
   let skippedMs = 0;
@@ -70,7 +61,10 @@ Deno.test("a cached verifier is returned an hour later, even if the node is down
 });
 
 Deno.test("a login with a changed password gets the new verifier", async () => {
-  const routes = await createRoutesWithStaleCache();
+  let stored = FIRST_VERIFIER;
+  const routes = createRoutes(() => Promise.resolve(stored));
+  assertEquals(await routes.answer(loginWith("first")), FIRST_VERIFIER);
+  stored = SECOND_VERIFIER;
 
   const answer = await routes.answer(loginWith("second"));
 
@@ -78,7 +72,10 @@ Deno.test("a login with a changed password gets the new verifier", async () => {
 });
 
 Deno.test("the old password is rejected once the new one has been used", async () => {
-  const routes = await createRoutesWithStaleCache();
+  let stored = FIRST_VERIFIER;
+  const routes = createRoutes(() => Promise.resolve(stored));
+  assertEquals(await routes.answer(loginWith("first")), FIRST_VERIFIER);
+  stored = SECOND_VERIFIER;
   await routes.answer(loginWith("second"));
 
   const answer = await routes.answer(loginWith("first"));

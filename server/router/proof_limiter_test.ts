@@ -10,6 +10,8 @@ import { ProofLimiter } from "./proof_limiter.ts";
 const SLOTS = 10;
 const QUEUE_LENGTH = 100;
 const DELAY_MS = 500;
+/** More proofs than the slots and the queue hold together. */
+const FLOOD = 200;
 
 // The answers to a proof.
 const CORRECT = "SCRAM-SHA-256$…";
@@ -57,7 +59,7 @@ class LimiterFixture {
 
 Deno.test("each slot answers one wrong proof per delay, whatever the clients' addresses", async () => {
   const limiter = new LimiterFixture();
-  await limiter.floodFromNewAddresses(100);
+  await limiter.floodFromNewAddresses(QUEUE_LENGTH);
 
   await limiter.passDelays(4);
 
@@ -67,6 +69,7 @@ Deno.test("each slot answers one wrong proof per delay, whatever the clients' ad
 
 Deno.test("a correct proof queues behind earlier wrong ones", async () => {
   const limiter = new LimiterFixture();
+  // These occupy all slots for three delays.
   await limiter.send(3 * SLOTS, WRONG);
 
   await limiter.send(1, CORRECT);
@@ -80,6 +83,7 @@ Deno.test("a correct proof queues behind earlier wrong ones", async () => {
 Deno.test("correct proofs are not rate-limited", async () => {
   const limiter = new LimiterFixture();
 
+  // Far more than the queue holds, and no time passes.
   await limiter.send(250, CORRECT);
 
   assertEquals(limiter.countOf(CORRECT), 250);
@@ -88,17 +92,19 @@ Deno.test("correct proofs are not rate-limited", async () => {
 Deno.test("wrong proofs beyond the slots and the queue are dropped", async () => {
   const limiter = new LimiterFixture();
 
-  await limiter.send(200, WRONG);
+  await limiter.send(FLOOD, WRONG);
 
-  assertEquals(limiter.countOf(DROPPED), 200 - SLOTS - QUEUE_LENGTH);
+  assertEquals(limiter.countOf(DROPPED), FLOOD - SLOTS - QUEUE_LENGTH);
 });
 
 Deno.test("a flood from one address does not push another address out of the queue", async () => {
   const limiter = new LimiterFixture();
-  await limiter.send(200, WRONG);
+  await limiter.send(FLOOD, WRONG);
 
+  // A full queue drops the proofs of the address with the most failures.
   await limiter.send(50, CORRECT, { address: "10.0.0.7" });
-  await limiter.send(200, WRONG);
+  await limiter.send(FLOOD, WRONG);
+  // Long enough to work through a full queue.
   await limiter.passDelays(QUEUE_LENGTH / SLOTS);
 
   assertEquals(limiter.countOf(CORRECT), 50);
@@ -106,11 +112,13 @@ Deno.test("a flood from one address does not push another address out of the que
 
 Deno.test("an address that has failed before is not overtaken by a flood from new ones", async () => {
   const limiter = new LimiterFixture();
-  await limiter.send(1, WRONG);
+  const address = "192.0.2.1";
+  await limiter.send(1, WRONG, { address });
   // This leaves the queue nearly full.
   await limiter.floodFromNewAddresses(QUEUE_LENGTH + SLOTS / 2);
 
-  await limiter.send(1, CORRECT);
+  await limiter.send(1, CORRECT, { address });
+  // The flood refills the queue as fast as it drains, so the proof gets its turn only if it keeps its place.
   for (let batch = 0; batch < QUEUE_LENGTH / SLOTS; batch++) {
     await limiter.passDelays(1);
     await limiter.floodFromNewAddresses(SLOTS);
@@ -122,7 +130,7 @@ Deno.test("an address that has failed before is not overtaken by a flood from ne
 
 Deno.test("the wrong proofs of one token do not delay another token", async () => {
   const limiter = new LimiterFixture();
-  await limiter.send(200, WRONG);
+  await limiter.send(FLOOD, WRONG, { token: "web" });
 
   await limiter.send(1, CORRECT, { token: "other" });
 

@@ -1,7 +1,8 @@
 // A standalone router runs apart from the nodes, and polls them with an API token. Each node keeps a roster of these
 // routers, and the status shows the merged rosters. A poll carries the result of the router's self-test (a trial
 // connection through itself). A router that stops cleanly says goodbye; one that just stops polling is shown as lost.
-// By default, a poll is from the healthy router "first" with one session and the token "web", and reaches both nodes.
+// By default, a poll is from the healthy router "first" at 10.0.0.9, with one session and the token "web". It reaches
+// both nodes, and has a `report` on the router's progress in planned stops of PostgreSQL.
 import { assert, assertEquals } from "@std/assert";
 import { PASSING, routerPoll, selfTestIn } from "../../tests/kits/server/router_poll_kit.ts";
 import type { RoutersJson } from "../status/router_schemas.ts";
@@ -9,6 +10,7 @@ import { LOST_MS, mergeRosters, RouterRoster } from "./roster.ts";
 import { FORGOTTEN_MS } from "./router_update.ts";
 import type { RouterPoll } from "./schemas.ts";
 
+/** An arbitrary time of day. */
 const WALL_MS = Date.UTC(2027, 0, 1);
 /** Long enough without a poll for a router to count as lost. */
 const SILENCE_MS = FORGOTTEN_MS + 1;
@@ -18,6 +20,7 @@ const BEYOND_OVERLAP_MS = 60_000;
 const GOODBYE = { goodbye: true, report: null };
 /** A release without self-tests, which reports none of these fields. */
 const OLDER_RELEASE = { selfTest: undefined, release: undefined, sessions: undefined };
+/** A longer error is truncated. */
 const MAX_ERROR_CHARS = 300;
 /** The limit on what a node sends of its roster: a little over half of a 64 KB message. */
 const MAX_EXTRACT_BYTES = 36 * 1024;
@@ -47,11 +50,12 @@ class Nodes {
     return status;
   }
 
-  /** Each router's token and state. */
-  states(): string[] {
-    return this.status().standalone.map(({ token, lost_ms, self_test }) =>
-      `${token} ${lost_ms === null ? self_test.state : "lost"}`
-    );
+  /** Each router's token, and either "lost" or the state of its self-test. */
+  states(): { token: string; state: string }[] {
+    return this.status().standalone.map(({ token, lost_ms, self_test }) => ({
+      token,
+      state: lost_ms === null ? self_test.state : "lost",
+    }));
   }
 }
 
@@ -61,7 +65,7 @@ Deno.test("a router that polls several nodes is shown once, with its newest repo
   nodes.poll({ sessions: 1 });
   nodes.poll({ sessions: 7, selfTest: selfTestIn("failing") }, { nodes: [nodes.b] });
 
-  assertEquals(nodes.states(), ["web failing"]);
+  assertEquals(nodes.states(), [{ token: "web", state: "failing" }]);
   assertEquals(nodes.status().tokens, [{ name: "web", routers: 1, unlisted: 0, sessions: 7 }]);
 });
 
@@ -70,7 +74,7 @@ Deno.test("the self-test of an older release is pending while the router has no 
 
   nodes.poll({ ...OLDER_RELEASE, report: null });
 
-  assertEquals(nodes.states(), ["web pending"]);
+  assertEquals(nodes.states(), [{ token: "web", state: "pending" }]);
 });
 
 Deno.test("the self-test of an older release is unknown once the router reports", () => {
@@ -79,7 +83,7 @@ Deno.test("the self-test of an older release is unknown once the router reports"
 
   nodes.poll(OLDER_RELEASE);
 
-  assertEquals(nodes.states(), ["web unknown"]);
+  assertEquals(nodes.states(), [{ token: "web", state: "unknown" }]);
 });
 
 Deno.test("a router that stops polling without a goodbye is lost", () => {
@@ -88,7 +92,7 @@ Deno.test("a router that stops polling without a goodbye is lost", () => {
 
   nodes.nowMs += SILENCE_MS;
 
-  assertEquals(nodes.states(), ["web lost"]);
+  assertEquals(nodes.states(), [{ token: "web", state: "lost" }]);
   assertEquals(nodes.status().tokens, [], "it no longer counts for its token");
 });
 
@@ -102,7 +106,7 @@ Deno.test("a lost router is eventually forgotten", () => {
 });
 
 /** Lets the router "first" poll, runs `events`, and returns the states once all polls are old. */
-function statesLongAfter(events: (nodes: Nodes) => void): string[] {
+function statesLongAfter(events: (nodes: Nodes) => void): ReturnType<Nodes["states"]> {
   const nodes = new Nodes();
   nodes.poll({});
   events(nodes);
@@ -125,6 +129,7 @@ Deno.test("a router is not lost if its goodbye reaches only one node", () => {
 Deno.test("a router is not lost if an earlier poll arrives after its goodbye", () => {
   const states = statesLongAfter((nodes) => {
     nodes.poll(GOODBYE);
+    // Polls are numbered in the order in which they were sent.
     nodes.poll({ sequence: 1 });
   });
 
@@ -137,11 +142,14 @@ Deno.test("a router is not lost if it says goodbye with a new token", () => {
   assertEquals(states, []);
 });
 
+// With a report, it still takes part in planned stops, and so must stay visible.
 Deno.test("a router is lost if its goodbye still has a report", () => {
   const states = statesLongAfter((nodes) => nodes.poll({ goodbye: true }));
 
-  assertEquals(states, ["web lost"]);
+  assertEquals(states, [{ token: "web", state: "lost" }]);
 });
+
+// A router that starts with another's token and address is its successor. The other then counts as replaced, not lost.
 
 Deno.test("a crashed router is not lost if its successor stops cleanly", () => {
   const states = statesLongAfter((nodes) => nodes.poll({ router: "next", ...GOODBYE }));
@@ -152,7 +160,7 @@ Deno.test("a crashed router is not lost if its successor stops cleanly", () => {
 Deno.test("a router is not lost if it briefly runs beside its successor", () => {
   const states = statesLongAfter((nodes) => {
     nodes.poll({ router: "next" });
-    nodes.nowMs += 1000;
+    nodes.nowMs += 1000; // Within the 30 seconds for which they may overlap.
     nodes.poll({ router: "first" });
     nodes.poll({ router: "next", ...GOODBYE });
   });
@@ -163,13 +171,13 @@ Deno.test("a router is not lost if it briefly runs beside its successor", () => 
 Deno.test("a router at another address is no successor of a lost one", () => {
   const states = statesLongAfter((nodes) => nodes.poll({ router: "next", ...GOODBYE }, { address: "10.0.0.10" }));
 
-  assertEquals(states, ["web lost"]);
+  assertEquals(states, [{ token: "web", state: "lost" }]);
 });
 
 Deno.test("a router with another token is no successor of a lost one", () => {
   const states = statesLongAfter((nodes) => nodes.poll({ router: "next", ...GOODBYE }, { token: "other" }));
 
-  assertEquals(states, ["web lost"]);
+  assertEquals(states, [{ token: "web", state: "lost" }]);
 });
 
 Deno.test("a router that started long before another's last poll is not its successor", () => {
@@ -179,7 +187,7 @@ Deno.test("a router that started long before another's last poll is not its succ
     nodes.poll({ router: "first" });
   });
 
-  assertEquals(states, ["web lost"]);
+  assertEquals(states, [{ token: "web", state: "lost" }]);
 });
 
 Deno.test("countInContact() leaves out routers that are lost or have said goodbye", () => {
@@ -190,7 +198,7 @@ Deno.test("countInContact() leaves out routers that are lost or have said goodby
   nodes.poll({ router: "running" });
   nodes.poll({ router: "stopped", ...GOODBYE }, { token: "other" });
 
-  assertEquals(nodes.a.countInContact(), 1);
+  assertEquals(nodes.a.countInContact(), 1, "only the running one");
 });
 
 Deno.test("a lost router is forgotten when another starts with its token and address", () => {
@@ -200,7 +208,7 @@ Deno.test("a lost router is forgotten when another starts with its token and add
 
   nodes.poll({ router: "next" }, { nodes: [nodes.a] });
 
-  assertEquals(nodes.states(), ["web passing"]);
+  assertEquals(nodes.states(), [{ token: "web", state: "passing" }]);
 });
 
 Deno.test("a router is not lost while it reaches one node", () => {
@@ -210,7 +218,7 @@ Deno.test("a router is not lost while it reaches one node", () => {
   nodes.nowMs += SILENCE_MS;
   nodes.poll({}, { nodes: [nodes.a] });
 
-  assertEquals(nodes.states(), ["web passing"]);
+  assertEquals(nodes.states(), [{ token: "web", state: "passing" }]);
 });
 
 Deno.test("a router is not lost because a node has restarted", () => {
@@ -219,7 +227,7 @@ Deno.test("a router is not lost because a node has restarted", () => {
 
   nodes.b = nodes.start();
 
-  assertEquals(nodes.states(), ["web passing"]);
+  assertEquals(nodes.states(), [{ token: "web", state: "passing" }]);
 });
 
 Deno.test("a router is not lost if the roster of the node that it reaches is too full to list it", () => {
@@ -234,7 +242,9 @@ Deno.test("a router is not lost if the roster of the node that it reaches is too
   nodes.nowMs += SILENCE_MS;
   for (const id of ids) poll(id, nodes.a);
 
-  assertEquals(new Set(nodes.states()), new Set(["web passing"]));
+  // Node b lists the last ten as lost, but node a still sends the IDs of those that it has no room for.
+  assertEquals(new Set(nodes.states().map(({ state }) => state)), new Set(["passing"]));
+  assertEquals(new Set(nodes.states().map(({ token }) => token)), new Set(["web"]));
   assertEquals(nodes.status().tokens.map(({ routers, sessions }) => ({ routers, sessions })), [
     { routers: ids.length, sessions: ids.length },
   ]);
@@ -254,9 +264,9 @@ Deno.test("a flood of routers with one token does not hide those of other tokens
   const states = createFloodedNodes().states();
 
   // The tokens take turns at listing their unhealthy routers, and healthy ones come last.
-  assertEquals(states.at(0), "evil failing");
-  assertEquals(states.at(1), "shop intermittent");
-  assertEquals(states.at(-1), "wiki passing");
+  assertEquals(states.at(0), { token: "evil", state: "failing" });
+  assertEquals(states.at(1), { token: "shop", state: "intermittent" });
+  assertEquals(states.at(-1), { token: "wiki", state: "passing" });
 });
 
 Deno.test("a flood of routers does not make a roster too large to send", () => {
@@ -268,6 +278,7 @@ Deno.test("a flood of routers does not make a roster too large to send", () => {
 
 Deno.test("a router's error is made safe for terminals and chat messages", () => {
   const nodes = new Nodes();
+  // Escaping makes this longer than the limit, so it is also truncated.
   const error = "\x1b[2J\n<!channel> [a](b) \u202e\u200b\0" + "x".repeat(260);
 
   nodes.poll({ selfTest: { ...selfTestIn("failing"), error } });

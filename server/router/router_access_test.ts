@@ -1,6 +1,7 @@
 // Tests how a real router enforces pg_hba.conf, in front of fake PostgreSQL servers, of which node 1 is the primary. A
 // server's `next()` accepts a connection, and `session()` also completes its login without asking for a password. On a
-// connection, `take(n)` reads n bytes, and `rest()` reads until it is closed. The default user is "u".
+// connection, `take(n)` reads n bytes, and `rest()` reads until it is closed. The default user is "u". The
+// router connects to the servers from 127.0.0.1, and "postgres" is the superuser.
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { connect } from "node:net";
 import { GSS_REQUEST, PG_PROTOCOL_VERSION } from "../../pg/protocol/mod.ts";
@@ -26,12 +27,14 @@ const PROTOCOL_VIOLATION = "C08P01";
 /** The response that declines a request for encryption. */
 const DECLINED = Uint8Array.of("N".charCodeAt(0));
 const REMOTE = "10.9.9.9";
+/** A test can connect from this address, but no interface has it, so the router takes it for another machine's. */
+const OUTSIDER = "127.0.0.9";
 
 /** The PROXY protocol's header, version 2, for a client at an IPv4 address. */
 function proxyHeader(address: string): Uint8Array {
   const signature = new TextEncoder().encode("\r\n\r\n\0\r\nQUIT\n");
   const proxyCommandOverTcp4 = [0x21, 0x11];
-  const destinationAndPorts = [127, 0, 0, 1, 16, 0, 29, 8];
+  const destinationAndPorts = [127, 0, 0, 1, 16, 0, 29, 8]; // Arbitrary.
   const body = [...address.split(".").map(Number), ...destinationAndPorts];
   return Uint8Array.of(...signature, ...proxyCommandOverTcp4, 0, body.length, ...body);
 }
@@ -75,9 +78,9 @@ async function requestTls(fixture: RouterFixture, client: TestConnection): Promi
   return await client.take(1);
 }
 
-/** The router's first response to bytes from 127.0.0.9, which no interface of this machine has. */
-async function answerToOutsider(fixture: RouterFixture, bytes: Uint8Array): Promise<string> {
-  const socket = connect({ host: "127.0.0.1", port: fixture.router.ports.read_write ?? 0, localAddress: "127.0.0.9" });
+/** The router's first response to bytes that really come from `localAddress`. */
+async function answerTo(fixture: RouterFixture, localAddress: string, bytes: Uint8Array): Promise<string> {
+  const socket = connect({ host: "127.0.0.1", port: fixture.router.ports.read_write ?? 0, localAddress });
   try {
     const response = Promise.withResolvers<string>();
     socket.on("data", (answer) => response.resolve(answer.toString()));
@@ -122,7 +125,7 @@ Deno.test("a rule for local clients admits a local client after refusing a remot
 Deno.test("a rule for 127.0.0.1 does not admit another loopback address", async () => {
   await using fixture = await openRouterFixture({}, {}, LOCAL_RULE);
 
-  const response = await answerToOutsider(fixture, startupPacket());
+  const response = await answerTo(fixture, OUTSIDER, startupPacket());
 
   assertStringIncludes(response, 'no pg_hba.conf entry for host "127.0.0.9"');
 });
@@ -130,7 +133,7 @@ Deno.test("a rule for 127.0.0.1 does not admit another loopback address", async 
 Deno.test("a remote proxy can't claim that a client is local", async () => {
   await using fixture = await openBehindBalancer("host all all 127.0.0.0/8 trust");
 
-  const response = await answerToOutsider(fixture, proxyHeader("127.0.0.1"));
+  const response = await answerTo(fixture, OUTSIDER, proxyHeader("127.0.0.1"));
 
   assertStringIncludes(response, "header from a remote host specifies a local address");
 });
@@ -160,6 +163,7 @@ const SUPERUSER_STARTUP = startupPacket(PG_PROTOCOL_VERSION, "user\0postgres\0\0
 Deno.test("a rule for all users does not admit the superuser from another machine", async () => {
   await using fixture = await openBehindBalancer(SUPERUSER_RULE, PASSWORD_RULE);
 
+  // Only the second rule matches this address.
   const client = await loginFrom(fixture, REMOTE, SUPERUSER_STARTUP);
 
   assertStringIncludes(await client.rest(), INVALID_AUTHORIZATION);
@@ -233,6 +237,7 @@ async function publishRules(
 
 Deno.test("a router enforces the newest rules before the server has loaded them", async () => {
   await using fixture = await openBehindBalancer("host all all all trust");
+  // Version 1 admits a remote client, and version 2 does not.
   await publishRules(fixture, { versions: [PASSWORD_RULE, LOCAL_RULE], loaded: 1 });
 
   const client = await loginFrom(fixture, REMOTE);
@@ -259,6 +264,7 @@ Deno.test("a router makes clients wait while the server has rules that it does n
   await using fixture = await openBehindBalancer("host all all all trust");
   const versions = [LOCAL_RULE, PASSWORD_RULE];
 
+  // The router knows only the versions 1 and 2.
   const waitingReason = await publishRules(fixture, { versions, loaded: 3 });
   assertStringIncludes(waitingReason, "has not received the pg_hba rules");
 
@@ -271,6 +277,7 @@ Deno.test("a client that needs a password is refused if the server trusts the ro
   await using fixture = await openBehindBalancer(PASSWORD_RULE);
   const client = await loginFrom(fixture, REMOTE);
 
+  // The server completes the login without asking for a password.
   const server = await fakeServerOf(fixture, 1).session();
 
   assertStringIncludes(await client.rest(), ROUTER_ADDRESS_NOT_ALLOWED);
@@ -286,6 +293,7 @@ Deno.test("a client that needs a password is refused if it sends a query with it
   assertStringIncludes(await client.rest(), "before the password request");
 });
 
+// A server's requests for a password, with the authentication codes 5 and 10.
 const MD5_REQUEST = protocolMessage("R", Uint8Array.of(0, 0, 0, 5));
 const SASL_REQUEST = protocolMessage("R", Uint8Array.of(0, 0, 0, 10));
 const MISMATCHED_REQUESTS = [

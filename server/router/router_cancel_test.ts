@@ -23,7 +23,7 @@ const CONNECTION_FAILURE = "08006";
 /** The process ID and key that a fake server gives its first session. */
 const FIRST = { pid: 1, key: 1001 };
 const CANCEL_FIRST_SESSION = cancelPacket(FIRST.pid, FIRST.key);
-const CANCEL_UNKNOWN_SESSION = cancelPacket(77, 78);
+const CANCEL_UNKNOWN_SESSION = cancelPacket(77, 78); // Arbitrary numbers.
 
 /** Sends a cancel request on a connection of its own, as clients do, and returns that. */
 async function sendCancel(fixture: RouterFixture, request: Uint8Array): Promise<TestConnection> {
@@ -53,6 +53,7 @@ async function holdCancelRequest(
   fixture: RouterFixture,
 ): Promise<Record<"client" | "server" | "canceller", TestConnection>> {
   const session = await establishSession(fixture);
+  // `waits` is whether the primary's backends are waiting for standbys.
   fixture.know({ waits: true });
   const canceller = await sendCancel(fixture, CANCEL_FIRST_SESSION);
   await fixture.until(({ pending_cancels }) => pending_cancels === 1);
@@ -112,9 +113,10 @@ Deno.test("a router rate-limits cancel requests from one address", async () => {
   const startedMs = performance.now();
 
   await Promise.all(Array.from({ length: count }, (_, index) => sendCancel(fixture, cancelPacket(index, index))));
+  // The router has accepted every request and the session, and has dealt with all of them.
   const stats = await fixture.until(({ accepted, connecting }) => accepted === count + 1 && connecting === 0);
 
-  // The limit applies to each second that the flood has touched.
+  // The limit applies to each second of the clock. A flood that starts in the middle of one touches one more.
   const seconds = Math.ceil((performance.now() - startedMs) / 1000) + 1;
   const granted = count - stats.dropped_cancels;
   assert(granted <= seconds * MAX_ADDRESS_CANCELS_PER_S, `${granted} in ${seconds} seconds`);
@@ -154,7 +156,7 @@ Deno.test("a router drops a held cancel request if the statement has ended with 
   assertEquals(await canceller.rest(), "");
   assertPrimaryGotNoCancel(fixture);
   const { delayed_cancels } = await fixture.router.stats();
-  assertEquals(delayed_cancels, 1);
+  assertEquals(delayed_cancels, 1, "it is counted as having been held");
 });
 
 Deno.test("a router forwards a held cancel request if the statement continues after the wait", async () => {

@@ -52,10 +52,11 @@ Deno.test("a client that streams TLS KeyUpdate messages instead of logging in is
     await using router = await startTlsRouter(directory);
     using conn = await Deno.connect({ hostname: "127.0.0.1", port: router.ports.read_write ?? 0 });
     await writeAll(conn, TLS_REQUEST_PACKET);
-    await conn.read(new Uint8Array(1));
+    await conn.read(new Uint8Array(1)); // The router agrees with "S".
     using tls = new TlsRecords();
     await tls.handshake(conn);
 
+    // A write fails once the router has closed the connection.
     await assertRejects(() => streamKeyUpdates(conn, tls));
 
     await until(async () => {
@@ -77,6 +78,7 @@ Deno.test("a client cannot open server connections by asking for each encryption
   await client.send(startupPacket(GSS_REQUEST));
   await client.take(1);
 
+  // The router allows two requests, which is enough for each kind.
   await client.send(TLS_REQUEST_PACKET);
 
   // The router either refuses the client, or wrongly opens a second connection.

@@ -17,6 +17,8 @@ import {
 
 /** One address may use half of the slots, so this allows the tests two concurrent logins. */
 const TWO_SLOTS = { maxLogins: 4 };
+/** Completes a login. Its process ID and cancel key are arbitrary. */
+const GREETING = serverGreeting(7, 7);
 const TOO_MANY_CONNECTIONS = "53300";
 
 /** Starts a login that takes a slot, and that the server does not answer yet. */
@@ -54,9 +56,10 @@ Deno.test("a completed login passes its slot to a queued one", async () => {
   const { client, server } = await startLogin(fixture);
   const queued = await queueLogin(fixture);
 
-  await server.send(serverGreeting(7, 7));
+  await server.send(GREETING);
   await client.take(GREETING_BYTES);
 
+  // The queued login is the server's third connection.
   await fixture.until(() => fakeServerOf(fixture, 1).count() === 3);
   // Both slots are taken again.
   await queueLogin(fixture);
@@ -80,6 +83,7 @@ Deno.test("a client that disconnects during its login passes its slot to a queue
 Deno.test("a client that gets no login slot is refused with an error that names max_logins", async () => {
   await using fixture = await openRouterFixture({ maxLogins: 1 });
   await startLogin(fixture);
+  // How long a queued login waits. Any short time would do.
   await fixture.configure({ waitTimeoutMs: 300 });
 
   const late = await fixture.login();
@@ -108,7 +112,8 @@ async function startEncryptedLogin(
   };
 }
 
-// The router cannot read such a login, so it guesses its end from the sizes of the messages.
+// The router cannot read such a login, so it guesses its end from the sizes of the messages. A response is long
+// from 300 bytes on. The sizes here are only typical ones.
 Deno.test("a TLS passthrough login counts as complete after the server's second long response", async () => {
   await using fixture = await openRouterFixture({ maxLogins: 1 });
   const relay = await startEncryptedLogin(fixture);
@@ -121,7 +126,7 @@ Deno.test("a TLS passthrough login counts as complete after the server's second 
   // It is the server's turn now. During the client's, a queued login could evict this one after a second.
   const queued = await queueLogin(fixture);
 
-  await relay("server", 420); // The greeting.
+  await relay("server", 420); // The second long response: the greeting.
 
   await assertAdmitted(fixture, queued);
 });
@@ -159,6 +164,6 @@ Deno.test("a queued login evicts one whose client is unresponsive, rather than o
   // This returns once the router has closed the connection.
   await unresponsive.client.rest();
   await assertAdmitted(fixture, queued);
-  await slow.server.send(serverGreeting(7, 7));
+  await slow.server.send(GREETING);
   await slow.client.take(GREETING_BYTES);
 });

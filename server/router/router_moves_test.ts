@@ -4,6 +4,9 @@
 // Each primary reigns for one epoch, which goes through the phases sealing (the previous primary is fenced off),
 // granted (the new one is being promoted) and open. `fixture.know()` changes the router's view of that. On a
 // connection, `take(n)` reads n bytes, and `rest()` reads until it is closed.
+//
+// Rule R36 in docs/internals/rules.md: a moved session is a new login after the epoch has opened, only to a primary
+// that has its commits, and no statement is sent twice.
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { formatLsn, numbersBetween, pollUntil, systemClock } from "../../base/mod.ts";
 import type { RouterStage } from "../../pg/policy/mod.ts";
@@ -30,6 +33,7 @@ const QUERY = protocolMessage("Q", "insert\0");
 const FORK_LSN = 1000;
 const SEALING = { kind: "sealing", epoch: 2, attempt: { kind: "planned", target: 2 }, catchUp: null } as const;
 const BEFORE_SWITCHOVER = reportsByMember([1, routedPrimaryReport(1, 1)], [2, routedStandbyReport(2, 1)]);
+/** Node 2 has been chosen as the primary of epoch 2, and reports that it is one. */
 const NODE_2_CHOSEN = {
   grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
   seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
@@ -38,86 +42,30 @@ const NODE_2_CHOSEN = {
 const CANCEL_FIRST_SESSION = cancelPacket(1, 1001);
 const QUERY_CANCELED = "C57014";
 
-/** Reads a protocol message: a type byte, a 32-bit length that includes itself, and a body. */
-async function takeMessage(connection: TestConnection): Promise<{ type: string; body: string }> {
-  const header = await connection.take(5);
-  const body = await connection.take(new DataView(header.buffer).getInt32(1) - 4);
-  return { type: String.fromCharCode(header[0] ?? 0), body: new TextDecoder().decode(body) };
-}
+// `holdSession()` begins the switchover. It returns a held session that has committed up to `lsn`, and whose client has
+// then sent `pending`.
 
-/** Reads a request of the router's own up to its Sync. */
-async function takeRequest(server: TestConnection): Promise<void> {
-  let message = await takeMessage(server);
-  while (message.type !== "S") message = await takeMessage(server);
-}
-
-/** The state of a session that has nothing but a WAL position, up to which it has written. */
-function stateRow(lsn: number): string[] {
-  return ["position", "", formatLsn(lsn), ""];
-}
-
-/** Responds to a query of the router's own with `rows`. */
-async function answerRouterQuery(server: TestConnection, ...rows: string[][]): Promise<void> {
-  await takeRequest(server);
-  for (const row of rows) await server.send(bytesOfRawText(dataRow(row)));
-  await server.send(READY);
-}
-
-async function untilStage({ router }: RouterFixture, stage: RouterStage): Promise<void> {
-  const hasReachedStage = (): true | null => Boolean(router.report()?.stop) && router.report()?.stage === stage || null;
-  const limits = { clock: systemClock(), timeoutMs: 20_000, everyMs: 2 };
-  assertEquals(await pollUntil(hasReachedStage, limits), true, stage);
-}
-
-/** Begins the switchover, and returns a held session that has committed up to `lsn`, and then sent `pending`. */
-async function holdSession(
-  fixture: RouterFixture,
-  { lsn = FORK_LSN, pending = [QUERY] }: { lsn?: number; pending?: readonly Uint8Array[] } = {},
-): Promise<{ client: TestConnection; server: TestConnection }> {
-  const session = await establishSession(fixture);
-  fixture.know({ phase: { kind: "open", epoch: 1, switchover: { number: 0, target: 2 } }, seen: BEFORE_SWITCHOVER });
-  await answerRouterQuery(session.server, stateRow(lsn));
-  await untilStage(fixture, "held");
-  await session.client.send(Uint8Array.from(pending.flatMap((message) => [...message])));
-  return session;
-}
-
-/** Makes node 2 the primary, accepting connections. */
-function completeSwitchover(fixture: RouterFixture): void {
-  fixture.know({ phase: SEALING });
-  fixture.know({ ...NODE_2_CHOSEN, phase: openPhase(2) });
-}
-
-function abandonSwitchover(fixture: RouterFixture): void {
-  fixture.know({ phase: openPhase(1) });
-}
-
-async function sendCancelRequest(fixture: RouterFixture): Promise<void> {
-  const canceller = await fixture.dial();
-  await canceller.send(CANCEL_FIRST_SESSION);
-  assertEquals(await canceller.rest(), "");
-}
-
-Deno.test("a held statement never reaches the old primary (R36)", async () => {
+Deno.test("a held statement never reaches the old primary", async () => {
   await using fixture = await openRouterFixture();
-  const { server } = await holdSession(fixture);
+  const { server } = await holdSession(fixture, { pending: [QUERY] });
 
   fixture.know({ phase: SEALING });
 
   assertEquals(await server.rest(), "");
 });
 
-Deno.test("a held statement runs once on the next primary, when its epoch has opened (R36)", async () => {
+Deno.test("a held statement runs once on the next primary, when its epoch has opened", async () => {
   await using fixture = await openRouterFixture();
-  const { server } = await holdSession(fixture);
+  const { server } = await holdSession(fixture, { pending: [QUERY] });
   fixture.know({ phase: SEALING });
   await server.rest();
   fixture.know({ ...NODE_2_CHOSEN, phase: { kind: "granted", epoch: 2 } });
   await fixture.until(({ waiting_reason }) => waiting_reason?.includes("is being promoted") === true);
-  assertEquals(fakeServerOf(fixture, 2).count(), 0);
+  assertEquals(fakeServerOf(fixture, 2).count(), 0, "no login before the epoch has opened");
 
   fixture.know({ phase: openPhase(2) });
   const next = await fakeServerOf(fixture, 2).session();
+  // The router's own request, which restores the session, comes first.
   await answerRouterQuery(next);
 
   assertEquals(await next.take(QUERY.length), QUERY);
@@ -127,9 +75,9 @@ Deno.test("a held statement runs once on the next primary, when its epoch has op
   assertEquals(await next.rest(), "");
 });
 
-Deno.test("a held session ends if the next primary may lack one of its commits (R36)", async () => {
+Deno.test("a held session ends if the next primary may lack one of its commits", async () => {
   await using fixture = await openRouterFixture();
-  const { client } = await holdSession(fixture, { lsn: FORK_LSN + 1 });
+  const { client } = await holdSession(fixture, { lsn: FORK_LSN + 1, pending: [QUERY] });
 
   completeSwitchover(fixture);
 
@@ -139,7 +87,7 @@ Deno.test("a held session ends if the next primary may lack one of its commits (
 
 Deno.test("a held session resumes on its server when the switchover is abandoned", async () => {
   await using fixture = await openRouterFixture();
-  const { server } = await holdSession(fixture);
+  const { server } = await holdSession(fixture, { pending: [QUERY] });
 
   abandonSwitchover(fixture);
 
@@ -148,7 +96,7 @@ Deno.test("a held session resumes on its server when the switchover is abandoned
 
 Deno.test("a held session ends with the next primary's error if its state cannot be restored", async () => {
   await using fixture = await openRouterFixture();
-  const { client } = await holdSession(fixture);
+  const { client } = await holdSession(fixture, { pending: [QUERY] });
   completeSwitchover(fixture);
   const next = await fakeServerOf(fixture, 2).session();
 
@@ -219,7 +167,68 @@ Deno.test("with many sessions, a switchover closes idle backends early, but only
   fixture.know({ phase: UNPREPARED });
   for (const { server } of [...readers, writer]) await answerRouterQuery(server, stateRow(FORK_LSN));
 
+  // The writer's backend is closed, and the readers' backends on the standby remain.
   assertEquals(await writer.server.rest(), "");
   const { sessions } = await fixture.router.stats();
   assertEquals(sessions.map(({ node, count }) => ({ node, count })), [{ node: 2, count: readers.length }]);
 });
+
+/** Reads a protocol message: a type byte, a 32-bit length that includes itself, and a body. */
+async function takeMessage(connection: TestConnection): Promise<{ type: string; body: string }> {
+  const header = await connection.take(5);
+  const body = await connection.take(new DataView(header.buffer).getInt32(1) - 4);
+  return { type: String.fromCharCode(header[0] ?? 0), body: new TextDecoder().decode(body) };
+}
+
+/** Reads a request of the router's own up to its Sync. */
+async function takeRequest(server: TestConnection): Promise<void> {
+  let message = await takeMessage(server);
+  while (message.type !== "S") message = await takeMessage(server);
+}
+
+/** The state of a session that has nothing but a WAL position, up to which it has written. */
+function stateRow(lsn: number): string[] {
+  return ["position", "", formatLsn(lsn), ""];
+}
+
+/** Responds to a query of the router's own with `rows`. */
+async function answerRouterQuery(server: TestConnection, ...rows: string[][]): Promise<void> {
+  await takeRequest(server);
+  for (const row of rows) await server.send(bytesOfRawText(dataRow(row)));
+  await server.send(READY);
+}
+
+async function untilStage({ router }: RouterFixture, stage: RouterStage): Promise<void> {
+  const hasReachedStage = (): true | null => Boolean(router.report()?.stop) && router.report()?.stage === stage || null;
+  const limits = { clock: systemClock(), timeoutMs: 20_000, everyMs: 2 };
+  assertEquals(await pollUntil(hasReachedStage, limits), true, stage);
+}
+
+/** Begins the switchover, and returns a held session that has committed up to `lsn`, and then sent `pending`. */
+async function holdSession(
+  fixture: RouterFixture,
+  { lsn = FORK_LSN, pending }: { lsn?: number; pending: readonly Uint8Array[] },
+): Promise<{ client: TestConnection; server: TestConnection }> {
+  const session = await establishSession(fixture);
+  fixture.know({ phase: { kind: "open", epoch: 1, switchover: { number: 0, target: 2 } }, seen: BEFORE_SWITCHOVER });
+  await answerRouterQuery(session.server, stateRow(lsn));
+  await untilStage(fixture, "held");
+  await session.client.send(Uint8Array.from(pending.flatMap((message) => [...message])));
+  return session;
+}
+
+/** Makes node 2 the primary, accepting connections. */
+function completeSwitchover(fixture: RouterFixture): void {
+  fixture.know({ phase: SEALING });
+  fixture.know({ ...NODE_2_CHOSEN, phase: openPhase(2) });
+}
+
+function abandonSwitchover(fixture: RouterFixture): void {
+  fixture.know({ phase: openPhase(1) });
+}
+
+async function sendCancelRequest(fixture: RouterFixture): Promise<void> {
+  const canceller = await fixture.dial();
+  await canceller.send(CANCEL_FIRST_SESSION);
+  assertEquals(await canceller.rest(), "");
+}

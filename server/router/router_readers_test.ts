@@ -1,5 +1,6 @@
 // Tests read-only sessions through a real router, in front of two fake servers: a primary and its only standby. After a
 // failed connection, the router avoids the standby until a check succeeds. A check connects, and sends nothing.
+// `establishSession(fixture, node, port)` logs in, and fails unless the login reaches that node.
 import { assertEquals } from "@std/assert";
 import {
   establishSession,
@@ -38,6 +39,7 @@ async function acceptNext(standby: Deno.TcpListener): Promise<"check" | "login">
 Deno.test("readers use the primary while a restarted standby has not been checked", async () => {
   await using fixture = await openRouterFixture({}, ONE_STANDBY);
   stopStandby(fixture);
+  // For this reader, the router tries the standby first, and fails.
   await establishSession(fixture, PRIMARY, "read_only");
   using standby = restartStandby(fixture);
 

@@ -17,7 +17,7 @@ function startRouterFor(host: string): Promise<Router> {
   return Router.start({
     settings: () => settings,
     certificates: null,
-    access: { hba: "", guarded: [] },
+    access: { hba: "", guarded: [] }, // No pg_hba.conf rules, and no privileged roles.
     electionTimeoutMs: () => NEVER_MS,
     clock: systemClock(),
     source: {

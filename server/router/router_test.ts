@@ -5,6 +5,9 @@
 // `fixture.know()` changes the router's view of the cluster, and `fixture.until()` polls its statistics.
 // `establishSession(fixture, node)` logs in, and fails unless the login reaches that node. `echo()` asserts that a text
 // gets from one end to the other. On a connection, `take(n)` reads n bytes, and `rest()` reads until it is closed.
+// A server's `next()` accepts a connection, and `session()` also completes its login with a greeting.
+//
+// No timeout of the router expires unless a test sets it. The values are arbitrary, but short enough to wait for.
 import { assert, assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import {
   echo,
@@ -42,7 +45,7 @@ const FAILING_OVER = { phase: sealingPhase(2) };
 /** The cluster after a failover to node 2. */
 const NEXT_EPOCH = {
   phase: openPhase(2),
-  grant: { winner: 2, epoch: 2 },
+  grant: { winner: 2, epoch: 2 }, // The node that was chosen as the primary.
   seen: reportsByMember([2, routedPrimaryReport(2, 2)], [3, routedStandbyReport(3, 2)]),
 };
 
@@ -141,6 +144,7 @@ Deno.test("a client that was refused a place in the queue does not count towards
   fixture.know(NEXT_EPOCH);
   await fakeServerOf(fixture, 2).session();
 
+  // The queued client has one of the two connections. This would fail if the refused one still had the other.
   await establishSession(fixture, 2);
 });
 
@@ -191,6 +195,7 @@ Deno.test("a router terminates only the readers of the standby that is promoted"
   const onPromoted = await establishSession(fixture, 2, "read_only");
   const onOther = await establishSession(fixture, 3, "read_only");
 
+  // In this phase, node 2 has been chosen and is being promoted.
   fixture.know({ ...NEXT_EPOCH, phase: { kind: "granted", epoch: 2 } });
 
   assertStringIncludes(await onPromoted.client.rest(), CONNECTION_FAILURE);
@@ -388,6 +393,7 @@ Deno.test("a slow, half-closed client receives everything that its server sent b
   await client.conn.closeWrite();
   assertEquals(await server.rest(), "");
 
+  // Far more than the sockets can buffer.
   const size = 16 * MB;
   const sending = server.send(new Uint8Array(size)).then(() => server.conn.closeWrite());
   const received = await countBytesSlowly(fixture, client);
@@ -439,7 +445,7 @@ Deno.test("a router with proxy_protocol accepts a client with a PROXY header", a
   const client = await fixture.dial();
   const signature = new TextEncoder().encode("\r\n\r\n\0\r\nQUIT\n");
   const proxyCommandOverTcp4 = [0x21, 0x11];
-  const addressesAndPorts = [10, 1, 2, 3, 10, 9, 9, 9, 0x1f, 0x90, 0x1d, 8];
+  const addressesAndPorts = [10, 1, 2, 3, 10, 9, 9, 9, 0x1f, 0x90, 0x1d, 8]; // Arbitrary.
 
   await client.send(
     Uint8Array.of(...signature, ...proxyCommandOverTcp4, 0, addressesAndPorts.length, ...addressesAndPorts),
@@ -487,11 +493,13 @@ Deno.test("a router relays bytes unread after the server has accepted TLS", asyn
   await using fixture = await openRouterFixture();
   const { client, server } = await requestTls(fixture, "S");
 
+  // In plaintext, these bytes would make the router close the connection.
   await server.send(CANCELLED_WAIT);
 
   assertEquals(await client.take(CANCELLED_WAIT.length), CANCELLED_WAIT);
 });
 
+// Draining a router closes its ports.
 Deno.test("a drained router keeps its sessions", async () => {
   await using fixture = await openRouterFixture();
   const { client, server } = await establishSession(fixture);
@@ -557,7 +565,7 @@ Deno.test("a router leaks no file descriptors, whichever side ends a session", a
   await churnSessions(fixture, 10, "client");
   await churnSessions(fixture, 10, "server");
   const before = countOpenFiles();
-  const tolerance = 2;
+  const tolerance = 2; // The two sockets of the last session may still be closing.
 
   await churnSessions(fixture, 250, "client");
   await churnSessions(fixture, 250, "server");
@@ -573,5 +581,6 @@ Deno.test("a server with a running statement learns that its client has disconne
   await client.send(protocolMessage("Q", "vacuum\0"));
   client[Symbol.dispose]();
 
+  // rest() returns only once the router has closed the server's connection.
   assertStringIncludes(await server.rest(), "vacuum");
 });

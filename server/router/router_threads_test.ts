@@ -27,6 +27,7 @@ const PRIMARY = 1;
 const FIRST_STANDBY = 2;
 const SECOND_STANDBY = 3;
 const THREADS = 3;
+/** Just enough for the router to start another thread, which it does above four sessions for each. */
 const SESSIONS_PER_THREAD = 5;
 const SESSIONS = THREADS * SESSIONS_PER_THREAD;
 const CANCEL_BYTES = 16;
@@ -73,7 +74,7 @@ Deno.test("a router balances its clients over its threads", async () => {
   await fillAllThreads(fixture);
 
   const { threads } = await fixture.router.stats();
-  assertEquals(threads, [5, 5, 5]);
+  assertEquals(threads, [SESSIONS_PER_THREAD, SESSIONS_PER_THREAD, SESSIONS_PER_THREAD]);
 });
 
 Deno.test("a router's statistics add up the traffic of all threads", async () => {
@@ -94,6 +95,7 @@ Deno.test("a router's statistics add up the traffic of all threads", async () =>
 Deno.test("a router that is limited to one thread starts no other", async () => {
   await using fixture = await openRouterFixture({ threads: 1 });
 
+  // Without the limit, this many would make it start more.
   await openSessions(fixture, 12);
 
   const { threads } = await fixture.router.stats();
@@ -271,7 +273,7 @@ Deno.test("a held cancel request is forwarded after the commit's wait only if it
 
   assertEquals(await receiveCancel(fixture, PRIMARY), cancelPacketOf(0));
   for (const response of responses) assertEquals(await response, "");
-  assertEquals(connectionsTo(fixture, PRIMARY), SESSIONS + 1);
+  assertEquals(connectionsTo(fixture, PRIMARY), SESSIONS + 1, "each session, and one cancel request");
   assertEquals((await fixture.router.stats()).delayed_cancels, SESSIONS);
 });
 
@@ -283,7 +285,7 @@ Deno.test("all threads drop their held cancel requests when a failover begins", 
   beginFailover(fixture);
 
   for (const response of responses) assertEquals(await response, "");
-  assertEquals(connectionsTo(fixture, PRIMARY), SESSIONS);
+  assertEquals(connectionsTo(fixture, PRIMARY), SESSIONS, "each session, and no cancel request");
 });
 
 Deno.test("a drained router with several threads serves only its existing sessions", async () => {

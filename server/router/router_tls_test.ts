@@ -2,6 +2,9 @@
  * Tests the TLS connections from a router to PostgreSQL. The fake server is a relay that accepts PostgreSQL's
  * SSLRequest, and then pipes the connection to a plain TLS server. Node 1 is the primary, and node 2 a standby.
  *
+ * The server's certificate is always from a CA that the router trusts, but it never offers channel binding. So every
+ * login fails, and `loginError()` shows how far it has got.
+ *
  * @module
  */
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
@@ -32,6 +35,38 @@ const OFFER_WITHOUT_BINDING = protocolMessage("R", "\0\0\0\x0aSCRAM-SHA-256\0\0"
 const SSL_ACCEPTED = "S";
 
 type Authority = Awaited<ReturnType<typeof makeAuthority>>;
+
+Deno.test("a router refuses a server that has a trusted certificate for another host name", async () => {
+  const error = await loginError({ certificateName: UNRELATED_NAME });
+
+  assertStringIncludes(error, "certificate verify failed");
+});
+
+Deno.test("a router refuses a server that does not offer channel binding", async () => {
+  const error = await loginError({ certificateName: MATCHING_NAME });
+
+  assertStringIncludes(error, "did not offer channel binding");
+});
+
+Deno.test("a client that is still being connected when a switchover begins waits for the next primary", async () => {
+  const error = await loginError({ certificateName: MATCHING_NAME, isOvertakenBySwitchover: true });
+
+  // The wait has timed out. Had the login gone on, it would have failed for lack of channel binding.
+  assertStringIncludes(error, ROUTER.noPrimary);
+});
+
+Deno.test("a switchover's dry run connects to a standby whose certificate names its host", async () => {
+  const checks = await checkStandby({ certificateName: MATCHING_NAME });
+
+  assertEquals(checks, [{ member: 2, result: "connected" }]);
+});
+
+Deno.test("a switchover's dry run reports a standby whose certificate names another host", async () => {
+  const checks = await checkStandby({ certificateName: UNRELATED_NAME });
+
+  // The result names the step that has failed.
+  assertEquals(checks, [{ member: 2, result: "tls" }]);
+});
 
 /** Listens on a free port until `stack` is disposed, and returns the port. */
 async function listen(stack: AsyncDisposableStack, server: net.Server): Promise<number> {
@@ -132,34 +167,3 @@ function checkStandby({ certificateName }: ServerOptions): Promise<readonly Targ
     return checks;
   });
 }
-
-Deno.test("a router refuses a server that has a trusted certificate for another host name", async () => {
-  const error = await loginError({ certificateName: UNRELATED_NAME });
-
-  assertStringIncludes(error, "certificate verify failed");
-});
-
-Deno.test("a router refuses a server that does not offer channel binding", async () => {
-  const error = await loginError({ certificateName: MATCHING_NAME });
-
-  assertStringIncludes(error, "did not offer channel binding");
-});
-
-Deno.test("a client that is still being connected when a switchover begins waits for the next primary", async () => {
-  const error = await loginError({ certificateName: MATCHING_NAME, isOvertakenBySwitchover: true });
-
-  // The wait has timed out. Had the login gone on, it would have failed for lack of channel binding.
-  assertStringIncludes(error, ROUTER.noPrimary);
-});
-
-Deno.test("a switchover's dry run connects to a standby whose certificate names its host", async () => {
-  const checks = await checkStandby({ certificateName: MATCHING_NAME });
-
-  assertEquals(checks, [{ member: 2, result: "connected" }]);
-});
-
-Deno.test("a switchover's dry run reports a standby whose certificate names another host", async () => {
-  const checks = await checkStandby({ certificateName: UNRELATED_NAME });
-
-  assertEquals(checks, [{ member: 2, result: "tls" }]);
-});

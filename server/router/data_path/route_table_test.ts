@@ -16,7 +16,7 @@ import { computeRoutingTable, type RoutingSettings } from "../compute_routes.ts"
 import type { RoutingTable } from "./route_table.ts";
 
 const EPOCH = 4;
-/** The WAL position in the primary's report. */
+/** The WAL position in every report, unless a test changes it. */
 const PRIMARY_LSN = 1000;
 const MAX_LAG_BYTES = 100;
 const SETTINGS: RoutingSettings = {
@@ -44,6 +44,7 @@ interface Scenario {
 }
 
 function tableFor({ phase = openPhase(EPOCH), members, reports = HEALTHY_REPORTS, settings }: Scenario): RoutingTable {
+  // The winner is the node that was chosen as the epoch's primary.
   const state = routedState(phase, { winner: 1, epoch: EPOCH }, members);
   const observations = new Map(Object.entries(reports).map(([id, report]) => [Number(id), report]));
   return computeRoutingTable(state, observations, { ...SETTINGS, ...settings });
@@ -94,11 +95,13 @@ Deno.test("computeRoutingTable() has no routes before the cluster is bootstrappe
 });
 
 Deno.test("computeRoutingTable() keeps only existing readers once a change of primary has begun", () => {
+  // No primary is chosen in this phase, so readers may stay on any node.
   assertEquals(routesFor({ phase: SEALING }), { ...NO_ROUTES, readers: [1, 2, 3] });
 });
 
 Deno.test("computeRoutingTable() has no routes while the chosen primary is being promoted", () => {
-  assertEquals(routesFor({ phase: GRANTED }), NO_ROUTES);
+  // Node 1 is the chosen one. Its readers must leave, because they could write after its promotion.
+  assertEquals(routesFor({ phase: GRANTED }), { ...NO_ROUTES, readers: [2, 3] });
 });
 
 Deno.test("computeRoutingTable() gives a reason only in the phases without a primary", () => {
@@ -171,27 +174,29 @@ Deno.test("computeRoutingTable() has no fallback for readers if that is disabled
   assertEquals(routesFor({ reports: { 1: PRIMARY }, settings: { readOnlyFallback: false } }).fallback, null);
 });
 
-/** The standbys for a router on the node `near`, in a cluster that is spread over zones and sites. */
-function standbysNear(near: number | undefined): readonly number[] {
-  const members = [
+/** A cluster with two zones in its main site, and a third standby in another site. */
+const SPREAD_OUT: Scenario = {
+  members: [
     routedMember(1, { zone: "a" }),
     routedMember(2, { zone: "a" }),
     routedMember(3, { zone: "b" }),
     routedMember(4, { site: "far" }),
-  ];
-  return routesFor({ members, reports: { ...HEALTHY_REPORTS, 4: standby(4) }, settings: { near } }).standbys;
-}
+  ],
+  reports: { ...HEALTHY_REPORTS, 4: standby(4) },
+};
 
 Deno.test("a router on a node prefers the standbys that are nearest to that node", () => {
-  assertEquals(standbysNear(1), [2]);
-  assertEquals(standbysNear(4), [4]);
+  assertEquals(routesFor({ ...SPREAD_OUT, settings: { near: 1 } }).standbys, [2], "in the same zone");
+  assertEquals(routesFor({ ...SPREAD_OUT, settings: { near: 4 } }).standbys, [4], "on the same node");
 });
 
 Deno.test("a router without a node uses all standbys in the primary's site", () => {
-  assertEquals(standbysNear(undefined), [2, 3]);
+  assertEquals(routesFor({ ...SPREAD_OUT, settings: { near: undefined } }).standbys, [2, 3]);
 });
 
-Deno.test("a routing table survives JSON, in which it is sent to routers without a node (R36)", () => {
+// Every router needs the whole table for rule R36 in docs/internals/rules.md, by which a session moves only to a
+// primary that has its commits.
+Deno.test("a routing table survives JSON, in which it is sent to routers without a node", () => {
   const table = tableFor({});
 
   assertEquals(JSON.parse(JSON.stringify(table)), table);
@@ -212,6 +217,7 @@ Deno.test("a lagging standby is ineligible if another standby is usable", () => 
 Deno.test("all unusable standbys are ineligible if readers can fall back to the primary", () => {
   const table = tableFor({ reports: { 1: PRIMARY, 2: LAGGING } });
 
+  // Node 2 lags, and node 3 has not reported.
   assertEquals(table.ineligible, [2, 3]);
 });
 

@@ -3,6 +3,9 @@
  * concludes from the outcomes: the state that it reports, and whether it fails its health probe, which makes a load
  * balancer avoid it. An epoch is one primary's term of office.
  *
+ * A router is "failing" after two failures in a row, and fails its probe once they have lasted for 10 s. It is
+ * "intermittent" while it recovers from that, or if it has had two separate runs of failures within a minute.
+ *
  * @module
  */
 import { assertEquals } from "@std/assert";
@@ -13,6 +16,7 @@ import { MAX_ERROR_LENGTH, type SelfTestJson } from "./schemas.ts";
 /** The router's wait_timeout: how long clients wait for a primary. Six self-tests fit into it. */
 const WAIT_TIMEOUT_MS = 30_000;
 const INTERVAL_MS = 5000;
+/** How long a self-test that times out takes. */
 const TIMEOUT_MS = 3000;
 
 /** The routing table of a cluster whose primary is writable in this epoch. */
@@ -28,7 +32,9 @@ function plannedStop({ mayHold }: Pick<RoutedStop, "mayHold">): RoutedStop {
 const WRITABLE = writableIn(1);
 const NEW_PRIMARY = writableIn(2);
 const PRIMARY_UNREACHABLE = { ...WRITABLE, isPrimarySilent: true };
+/** The cluster has a primary, but the router withholds it, because it has no CA to verify it with. */
 const WITHOUT_CA: WaitingFacts = { ...WRITABLE, primary: null, isTlsUnknown: true };
+/** There is no primary for now. */
 const CHANGING_PRIMARY = EMPTY_ROUTING_TABLE;
 const UPGRADING = { ...CHANGING_PRIMARY, upgradeWaitMs: 120_000 };
 const HOLDING_SESSIONS = { ...WRITABLE, stop: plannedStop({ mayHold: true }) };
@@ -42,31 +48,6 @@ function times(count: number, outcome: Outcome): Outcome[] {
   return new Array(count).fill(outcome);
 }
 
-/** Plays events to a router whose primary is writable at first, and returns its conclusion. */
-function resultAfter(events: readonly Event[]): SelfTestJson {
-  const history = new SelfTestHistory();
-  let table = WRITABLE;
-  let nowMs = 0;
-  for (const event of events) {
-    if (typeof event !== "string") table = event;
-    history.observe(table, WAIT_TIMEOUT_MS, nowMs);
-    if (typeof event !== "string") continue;
-
-    const startMs = nowMs + 1;
-    const endMs = startMs + (event === "timeout" ? TIMEOUT_MS : 1);
-    history.observe(table, WAIT_TIMEOUT_MS, startMs);
-    history.observe(table, WAIT_TIMEOUT_MS, endMs);
-    const failure = {
-      error: event,
-      isFull: event === "connection limit",
-      lacksAddress: event === "host lacks address",
-    };
-    history.record({ startMs, endMs, failure: event === "pass" ? null : failure });
-    nowMs += INTERVAL_MS;
-  }
-  return history.result(nowMs);
-}
-
 interface Case {
   readonly name: string;
   readonly events: readonly Event[];
@@ -74,16 +55,18 @@ interface Case {
   readonly probe: "passes" | "fails";
 }
 
-/** Three failures in a row, which span more than 10 s. */
+/** Three failures in a row, which span 13 s: two intervals and a timeout. */
 const OUTAGE = times(3, "timeout");
 const FLAPPING: readonly Outcome[] = ["pass", "timeout", "timeout"];
 
+// Each outcome takes one interval. The primary is writable until an event changes the routing table.
 const CASES: readonly Case[] = [
   { name: "is pending before its first test", events: [], state: "pending", probe: "passes" },
   { name: "is pending after a first test that failed", events: ["timeout"], state: "pending", probe: "passes" },
   { name: "ignores a single failure", events: ["pass", "timeout"], state: "passing", probe: "passes" },
   {
     name: "is failing after two failures in a row",
+    // They span only 8 s.
     events: ["pass", "timeout", "timeout"],
     state: "failing",
     probe: "passes",
@@ -103,12 +86,14 @@ const CASES: readonly Case[] = [
   },
   {
     name: "is intermittent after two separate failures",
+    // The first failure ended 42 s ago.
     events: ["pass", "timeout", "pass", "timeout", ...times(6, "pass")],
     state: "intermittent",
     probe: "passes",
   },
   {
     name: "forgets a failure after a minute",
+    // The first failure ended 67 s ago, which leaves a single one.
     events: ["pass", "timeout", "pass", "timeout", ...times(11, "pass")],
     state: "passing",
     probe: "passes",
@@ -121,12 +106,14 @@ const CASES: readonly Case[] = [
   },
   {
     name: "never fails its probe at a connection limit",
+    // 35 s. Taking a full router out of service would also cut off the sessions that it has.
     events: ["pass", ...times(7, "connection limit")],
     state: "failing",
     probe: "passes",
   },
   {
     name: "never fails its probe while its host lacks the address that it listens on",
+    // keepalived assigns a virtual address only to a router whose probe passes.
     events: ["pass", ...OUTAGE, ...times(7, "host lacks address")],
     state: "failing",
     probe: "passes",
@@ -139,6 +126,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "does not count failures during a change of primary",
+    // 25 s, which is within wait_timeout.
     events: ["pass", CHANGING_PRIMARY, ...times(5, "timeout")],
     state: "passing",
     probe: "passes",
@@ -151,6 +139,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "counts failures once a change of primary has outlasted wait_timeout",
+    // 50 s, of which the last 20 count.
     events: ["pass", CHANGING_PRIMARY, ...times(10, "timeout")],
     state: "failing",
     probe: "fails",
@@ -169,24 +158,28 @@ const CASES: readonly Case[] = [
   },
   {
     name: "does not count failures during the two minutes that an upgrade may take",
+    // 125 s, which is within the upgrade's 120 s plus wait_timeout.
     events: ["pass", UPGRADING, ...times(25, "timeout")],
     state: "passing",
     probe: "passes",
   },
   {
     name: "starts wait_timeout afresh after an upgrade",
+    // The change has lasted for 145 s in all, but for only 20 s since the upgrade.
     events: ["pass", UPGRADING, ...times(25, "timeout"), CHANGING_PRIMARY, ...times(4, "timeout")],
     state: "passing",
     probe: "passes",
   },
   {
     name: "passes its probe while a failover may be about to begin",
+    // 25 s, which is within wait_timeout.
     events: ["pass", PRIMARY_UNREACHABLE, ...times(5, "timeout")],
     state: "failing",
     probe: "passes",
   },
   {
     name: "fails its probe if no failover follows within wait_timeout",
+    // 50 s, of which the last 20 count.
     events: ["pass", PRIMARY_UNREACHABLE, ...times(10, "timeout")],
     state: "failing",
     probe: "fails",
@@ -231,3 +224,28 @@ Deno.test("a self-test's error is cut to the length that a node accepts", () => 
   const nowMs = 2;
   assertEquals(history.result(nowMs).error?.length, MAX_ERROR_LENGTH);
 });
+
+/** Plays events to a router whose primary is writable at first, and returns its conclusion. */
+function resultAfter(events: readonly Event[]): SelfTestJson {
+  const history = new SelfTestHistory();
+  let table = WRITABLE;
+  let nowMs = 0;
+  for (const event of events) {
+    if (typeof event !== "string") table = event;
+    history.observe(table, WAIT_TIMEOUT_MS, nowMs);
+    if (typeof event !== "string") continue;
+
+    const startMs = nowMs + 1;
+    const endMs = startMs + (event === "timeout" ? TIMEOUT_MS : 1);
+    history.observe(table, WAIT_TIMEOUT_MS, startMs);
+    history.observe(table, WAIT_TIMEOUT_MS, endMs);
+    const failure = {
+      error: event,
+      isFull: event === "connection limit",
+      lacksAddress: event === "host lacks address",
+    };
+    history.record({ startMs, endMs, failure: event === "pass" ? null : failure });
+    nowMs += INTERVAL_MS;
+  }
+  return history.result(nowMs);
+}

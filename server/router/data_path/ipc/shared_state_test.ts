@@ -7,6 +7,7 @@ import { MAX_ADDRESS_CANCELS_PER_S, MAX_UNKNOWN_CANCELS_PER_S } from "./address_
 import { SharedState } from "./shared_state.ts";
 
 const FROM: HostPort = { host: "10.0.0.9", port: 4321 };
+/** How many clients fit into a loop's handover queue. */
 const QUEUE_CAPACITY = 64;
 const CANCEL_KEY = { pid: 7, key: "00ff" };
 
@@ -16,6 +17,7 @@ function createTwoThreads(shared = new SharedState()): { shared: SharedState; ot
 
 function stateWithLoops(count: number): SharedState {
   const shared = new SharedState();
+  // A loop is added with the file descriptor that wakes it. These numbers are arbitrary.
   for (let wakeFd = 11; wakeFd < 11 + count; wakeFd++) shared.addLoop(wakeFd);
   return shared;
 }
@@ -43,6 +45,7 @@ Deno.test("assignClient() picks the loop with the fewest clients", () => {
   shared.releaseClient(1);
   assertEquals(shared.clients(), [3, 0, 2]);
 
+  // Loop 1 gets two clients to catch up with loop 2, and the third because it comes first.
   const loops = assignClients(shared, 3);
 
   assertEquals(loops, [1, 1, 1]);
@@ -155,9 +158,11 @@ Deno.test("slotOf() spreads neighboring IPv4 addresses with few collisions", () 
 
   const slots = new Set(Array.from({ length: 200 }, (_, index) => quotas.slotOf(`10.0.0.${index}`)));
 
+  // The hash is seeded at random, so the bound is loose: among 16,384 slots, about one collision is expected.
   assertGreater(slots.size, 150);
 });
 
+/** How many logins may be in progress, for all addresses together. */
 const LOGIN_CAPACITY = 4;
 
 /** Claims three logins for the address in `slot`, from alternating threads, and returns which were granted. */
@@ -176,15 +181,15 @@ function stateWithoutFreeLogins(): SharedState {
 Deno.test("claim() grants an address at most half of the remaining capacity, rounded up", () => {
   const shared = new SharedState();
 
-  assertEquals(claimThreeLogins(shared, { slot: 1 }), [true, true, false]);
-  assertEquals(claimThreeLogins(shared, { slot: 2 }), [true, false, false]);
-  assertEquals(claimThreeLogins(shared, { slot: 3 }), [true, false, false]);
-  assertEquals(claimThreeLogins(shared, { slot: 4 }), [false, false, false]);
+  assertEquals(claimThreeLogins(shared, { slot: 1 }), [true, true, false]); // 4 are free.
+  assertEquals(claimThreeLogins(shared, { slot: 2 }), [true, false, false]); // 2 are free.
+  assertEquals(claimThreeLogins(shared, { slot: 3 }), [true, false, false]); // 1 is free.
+  assertEquals(claimThreeLogins(shared, { slot: 4 }), [false, false, false]); // None is free.
 });
 
 Deno.test("release() makes capacity available to another address", () => {
   const shared = stateWithoutFreeLogins();
-  const slot = 2;
+  const slot = 2; // It holds one login.
 
   shared.quotas.release("logins", slot);
 
@@ -212,6 +217,7 @@ Deno.test("claimCancel() limits the cancel requests of one address", () => {
 Deno.test("claimCancel() limits the cancel requests of all addresses within a second", () => {
   const shared = new SharedState();
 
+  // Six addresses may send more than the total allows. Both times are in the same second of the clock.
   let granted = floodWithCancels(shared, { slot: 1, nowMs: 5000 });
   for (const slot of [2, 3, 4, 5, 6]) granted += floodWithCancels(shared, { slot, nowMs: 5999 });
 

@@ -11,7 +11,8 @@ import { isAwaited, watchIntervalMs } from "./planned_stop.ts";
 /** When the round of inspections, or the hold, began. */
 const START_MS = 60_000;
 const HOLD_TIMEOUT_MS = 2000;
-/** Inspections may outlast the hold timeout by 250 ms for each session, but at most by this much. */
+/** Inspections may outlast the hold timeout by this much for each session, up to the maximum. */
+const EXTRA_MS_PER_SESSION = 250;
 const MAX_EXTRA_MS = 3000;
 const SLOTS = { active: 8, inactive: 4 };
 
@@ -75,11 +76,11 @@ const IN_TRANSACTION = { stage: "open", isIdle: false, busySinceMs: START_MS, pr
 const LOGGING_IN = { stage: "open", isLoggingIn: true };
 const INSPECTING = { ...IN_TRANSACTION, stage: "inspecting" };
 
-/** Whether a hold that began `heldMs` ago still waits for a session with these fields. */
-function holdWaitsFor(
+/** A session with these fields, `heldMs` into the hold. By default its loop has enough sessions for MAX_EXTRA_MS. */
+function sessionInHold(
   fields: object,
   { heldMs, sessionCount = 200, hasCursor = false }: { heldMs: number; sessionCount?: number; hasCursor?: boolean },
-): boolean {
+): Session {
   const cursors = new Set<Session>();
   const loop: object = {
     nowMs: START_MS + heldMs,
@@ -90,47 +91,65 @@ function holdWaitsFor(
   };
   const session = { ...fields, loop } as Session;
   cursors.add(session);
-  return isAwaited(session, START_MS);
+  return session;
 }
 
 Deno.test("the hold waits for a transaction until the hold timeout", () => {
-  assertEquals(holdWaitsFor(IN_TRANSACTION, { heldMs: HOLD_TIMEOUT_MS - 1 }), true);
-  assertEquals(holdWaitsFor(IN_TRANSACTION, { heldMs: HOLD_TIMEOUT_MS }), false);
+  const justBefore = sessionInHold(IN_TRANSACTION, { heldMs: HOLD_TIMEOUT_MS - 1 });
+  const atLimit = sessionInHold(IN_TRANSACTION, { heldMs: HOLD_TIMEOUT_MS });
+
+  assertEquals(isAwaited(justBefore, START_MS), true);
+  assertEquals(isAwaited(atLimit, START_MS), false);
 });
 
 Deno.test("the hold waits for a login until the hold timeout", () => {
-  assertEquals(holdWaitsFor(LOGGING_IN, { heldMs: HOLD_TIMEOUT_MS - 1 }), true);
-  assertEquals(holdWaitsFor(LOGGING_IN, { heldMs: HOLD_TIMEOUT_MS }), false);
+  const justBefore = sessionInHold(LOGGING_IN, { heldMs: HOLD_TIMEOUT_MS - 1 });
+  const atLimit = sessionInHold(LOGGING_IN, { heldMs: HOLD_TIMEOUT_MS });
+
+  assertEquals(isAwaited(justBefore, START_MS), true);
+  assertEquals(isAwaited(atLimit, START_MS), false);
 });
 
 Deno.test("the hold gives the router's own inspection limited extra time", () => {
-  assertEquals(holdWaitsFor(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + MAX_EXTRA_MS - 1 }), true);
-  assertEquals(holdWaitsFor(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + MAX_EXTRA_MS }), false);
+  const justBefore = sessionInHold(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + MAX_EXTRA_MS - 1 });
+  const atLimit = sessionInHold(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + MAX_EXTRA_MS });
+
+  assertEquals(isAwaited(justBefore, START_MS), true);
+  assertEquals(isAwaited(atLimit, START_MS), false);
 });
 
 Deno.test("the hold gives less extra time if there are few sessions", () => {
-  assertEquals(holdWaitsFor(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + 2 * 250, sessionCount: 2 }), false);
+  const session = sessionInHold(INSPECTING, { heldMs: HOLD_TIMEOUT_MS + 2 * EXTRA_MS_PER_SESSION, sessionCount: 2 });
+
+  assertEquals(isAwaited(session, START_MS), false);
 });
 
 Deno.test("the hold gives no extra time to the reader of a cursor, which is inspected after each FETCH", () => {
-  assertEquals(holdWaitsFor(INSPECTING, { heldMs: HOLD_TIMEOUT_MS, hasCursor: true }), false);
+  const session = sessionInHold(INSPECTING, { heldMs: HOLD_TIMEOUT_MS, hasCursor: true });
+
+  assertEquals(isAwaited(session, START_MS), false);
 });
 
+// The intervals at which a loop with many sessions checks on them.
 const SLOW_POLL_MS = 200;
 const FAST_POLL_MS = 10;
 
-/** How often a loop checks its 1000 sessions, of which half are being moved, and half are queued for inspection. */
-function pollIntervalMs(change: Partial<Record<keyof Loop, unknown>> = {}): number {
+/** A loop with 1000 sessions, of which half are being moved, and half are queued for inspection. */
+function createLoop(change: Partial<Record<keyof Loop, unknown>> = {}): Loop {
   const loop = { sessions: { size: 1000 }, moving: { size: 500 }, round: { queued: { size: 500 } }, ...change };
-  return watchIntervalMs(loop as Loop);
+  return loop as Loop;
 }
 
 Deno.test("watchIntervalMs() is long while sessions only queue for inspection", () => {
-  assertEquals(pollIntervalMs(), SLOW_POLL_MS);
+  assertEquals(watchIntervalMs(createLoop()), SLOW_POLL_MS);
 });
 
 Deno.test("watchIntervalMs() is short whenever clients may be waiting", () => {
-  assertEquals(pollIntervalMs({ isHolding: true }), FAST_POLL_MS, "during the hold");
-  assertEquals(pollIntervalMs({ needsFrequentRestores: true }), FAST_POLL_MS, "while sessions are being restored");
-  assertEquals(pollIntervalMs({ round: null }), FAST_POLL_MS, "while sessions move after the inspections");
+  assertEquals(watchIntervalMs(createLoop({ isHolding: true })), FAST_POLL_MS, "during the hold");
+  assertEquals(
+    watchIntervalMs(createLoop({ needsFrequentRestores: true })),
+    FAST_POLL_MS,
+    "while sessions are being restored",
+  );
+  assertEquals(watchIntervalMs(createLoop({ round: null })), FAST_POLL_MS, "while sessions move after the inspections");
 });

@@ -1,6 +1,6 @@
 // Tests what the router learns from a client's messages, so that it can move the session to another server: whether the
-// session is idle, and which statements leave state behind. The parser notes the names of custom settings, because
-// PostgreSQL cannot list those, and a marker for any other such state.
+// session is idle, and which statements leave state behind. PostgreSQL cannot list all such state, so the parser takes
+// notes of it.
 import { assertEquals } from "@std/assert";
 import { bytesOfRawText, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
 import { BackendParser } from "./backend_parser.ts";
@@ -11,6 +11,7 @@ const CHUNK_SIZES = [1, 7, 100_000];
 const MAX_UNNAMED_BYTES = 32 * 1024;
 /** A longer statement is scanned in several parts. */
 const SCAN_BYTES = 64 * 1024;
+/** Longer than {@linkcode SCAN_BYTES}. */
 const LONG_TEXT = "x".repeat(70_000);
 
 function inChunks(text: string, size: number, parse: (bytes: Uint8Array) => void): void {
@@ -110,6 +111,7 @@ Deno.test("a session is busy in an extended COPY until its second Sync is answer
 });
 
 Deno.test("a session is busy after the second Sync of an extended COPY that has failed at once", () => {
+  // The COPY has ended before the first Sync, so this READY answers that one. The second is still unanswered.
   assertStateAfter([...EXTENDED_COPY, ERROR, READY, COPY_DONE, SYNC], "busy");
 });
 
@@ -155,16 +157,26 @@ Deno.test("a long unnamed statement is truncated", () => {
   assertEquals(parser.unnamed.length, MAX_UNNAMED_BYTES);
 });
 
-/** The custom settings that the parser has noted, followed by its markers. */
-function summaryOf({ notes }: FrontendParser): string {
-  const markers = [...notes?.markers ?? []].map(([kind, cause]) => cause || kind);
-  return [...notes?.settings ?? [], ...markers].join(", ");
+interface Notes {
+  /** The names of custom settings, whose values the router carries over to the new server. */
+  readonly settings?: readonly string[];
+  /** Any other signs of state: each one's text for the user, or else its kind. */
+  readonly markers?: readonly string[];
 }
 
-/** Asserts the summary of a statement, in chunks of every size. */
-function assertNotes(sql: string, expected: string): void {
+const NOTHING: Notes = {};
+
+/** The parser's notes, without empty lists. */
+function notesOf({ notes }: FrontendParser): Notes {
+  const settings = [...notes?.settings ?? []];
+  const markers = [...notes?.markers ?? []].map(([kind, cause]) => cause || kind);
+  return { ...settings.length > 0 && { settings }, ...markers.length > 0 && { markers } };
+}
+
+/** Asserts the notes that a statement leaves, in chunks of every size. */
+function assertNotes(sql: string, expected: Notes): void {
   for (const chunkSize of CHUNK_SIZES) {
-    assertEquals(summaryOf(parserAfter([query(sql)], { chunkSize })), expected, sql.slice(0, 120));
+    assertEquals(notesOf(parserAfter([query(sql)], { chunkSize })), expected, sql.slice(0, 120));
   }
 }
 
@@ -174,115 +186,132 @@ function inBlock(body: string): string {
 }
 
 Deno.test("nothing is noted for keywords in ordinary statements", () => {
-  assertNotes("update t set a = b.c from b", "");
-  assertNotes('UPDATE "t"\nSET "a" = 1 -- it is set. Then', "");
-  assertNotes("select payload, interval '1 day' from asset_config offset 1", "");
-  assertNotes("insert into t values (1) on conflict do nothing", "");
-  assertNotes("select pg_terminate_backend(17)", "");
-  assertNotes(inBlock("update t\nset -- why\na = 1"), "");
+  assertNotes("update t set a = b.c from b", NOTHING);
+  assertNotes('UPDATE "t"\nSET "a" = 1 -- it is set. Then', NOTHING);
+  assertNotes("select payload, interval '1 day' from asset_config offset 1", NOTHING);
+  assertNotes("insert into t values (1) on conflict do nothing", NOTHING);
+  assertNotes("select pg_terminate_backend(17)", NOTHING);
+  assertNotes(inBlock("update t\nset -- why\na = 1"), NOTHING);
 });
 
 Deno.test("nothing is noted for keywords in data", () => {
-  assertNotes("insert into t values ('load', 'a heavy load', '/api/load', 'do', 'what to do', 'set', E'a\\nb')", "");
-  assertNotes("insert into posts values (7, 'call pg_cancel_backend(17) if an exception when it hangs')", "");
-  assertNotes("select 'and then do -- wait', U&'d\\0061ta'", "");
-  assertNotes(`select 'execute', '${LONG_TEXT}'`, "");
+  assertNotes(
+    "insert into t values ('load', 'a heavy load', '/api/load', 'do', 'what to do', 'set', E'a\\nb')",
+    NOTHING,
+  );
+  assertNotes("insert into posts values (7, 'call pg_cancel_backend(17) if an exception when it hangs')", NOTHING);
+  assertNotes("select 'and then do -- wait', U&'d\\0061ta'", NOTHING);
+  assertNotes(`select 'execute', '${LONG_TEXT}'`, NOTHING);
 });
 
 Deno.test("nothing is noted for built-in settings", () => {
-  assertNotes("set work_mem = '4.5MB'", "");
-  assertNotes(inBlock("execute format('set search_path to %I', s)"), "");
+  assertNotes("set work_mem = '4.5MB'", NOTHING);
+  assertNotes(inBlock("execute format('set search_path to %I', s)"), NOTHING);
 });
 
 Deno.test("nothing is noted for dynamic SQL that leaves no setting behind", () => {
-  assertNotes(inBlock("execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n)"), "");
-  assertNotes(inBlock("execute 'UPDATE ' || t || ' SET a = 1'"), "");
-  assertNotes(inBlock("execute 'UPDATE ' || quote_ident(t) || ' SET ' || quote_ident(c) || ' = 1'"), "");
-  assertNotes(inBlock("execute 'UPDATE ONLY public.' || t || ' SET ' || c || ' = 1'"), "");
-  assertNotes(inBlock("execute 'ALTER TABLE ' || t || ' SET (fillfactor = 70)'"), "");
-  assertNotes(inBlock("execute 'ALTER TABLE ' || t || ' SET SCHEMA ' || s"), "");
-  assertNotes(inBlock("-- why\nexecute format('update %I\nset %I = 1', t, c)"), "");
-  assertNotes(inBlock("execute q; raise notice E'done\\n'"), "");
+  assertNotes(inBlock("execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n)"), NOTHING);
+  assertNotes(inBlock("execute 'UPDATE ' || t || ' SET a = 1'"), NOTHING);
+  assertNotes(inBlock("execute 'UPDATE ' || quote_ident(t) || ' SET ' || quote_ident(c) || ' = 1'"), NOTHING);
+  assertNotes(inBlock("execute 'UPDATE ONLY public.' || t || ' SET ' || c || ' = 1'"), NOTHING);
+  assertNotes(inBlock("execute 'ALTER TABLE ' || t || ' SET (fillfactor = 70)'"), NOTHING);
+  assertNotes(inBlock("execute 'ALTER TABLE ' || t || ' SET SCHEMA ' || s"), NOTHING);
+  assertNotes(inBlock("-- why\nexecute format('update %I\nset %I = 1', t, c)"), NOTHING);
+  assertNotes(inBlock("execute q; raise notice E'done\\n'"), NOTHING);
 });
 
 Deno.test("a custom setting in SET or RESET is noted by name", () => {
-  assertNotes("set local app.tenant = 1", "app.tenant");
-  assertNotes("SET App.Tenant TO 1", "app.tenant");
-  assertNotes(`set${" ".repeat(200)}app.tenant = 1`, "app.tenant");
-  assertNotes('set session "app"."tenant" = 1', "app.tenant");
-  assertNotes("reset app.tenant", "app.tenant");
+  assertNotes("set local app.tenant = 1", { settings: ["app.tenant"] });
+  assertNotes("SET App.Tenant TO 1", { settings: ["app.tenant"] });
+  assertNotes(`set${" ".repeat(200)}app.tenant = 1`, { settings: ["app.tenant"] });
+  assertNotes('set session "app"."tenant" = 1', { settings: ["app.tenant"] });
+  assertNotes("reset app.tenant", { settings: ["app.tenant"] });
 });
 
 Deno.test("a custom setting in a function call is noted by name", () => {
-  assertNotes("select set_config('a.b', $1, true), SET_CONFIG ( 'c.d'::text, '', false)", "a.b, c.d");
-  assertNotes(inBlock("perform set_config('a.b', coalesce(v, w), true); execute replace(q, '-', '_')"), "a.b");
-  assertNotes("select current_setting('a.b', true)", "a.b");
+  assertNotes("select set_config('a.b', $1, true), SET_CONFIG ( 'c.d'::text, '', false)", { settings: ["a.b", "c.d"] });
+  assertNotes(inBlock("perform set_config('a.b', coalesce(v, w), true); execute replace(q, '-', '_')"), {
+    settings: ["a.b"],
+  });
+  assertNotes("select current_setting('a.b', true)", { settings: ["a.b"] });
 });
 
 Deno.test("a custom setting in dynamic SQL is noted by name", () => {
-  assertNotes(inBlock("execute format('set app.tenant = %L', v)"), "app.tenant");
-  assertNotes(inBlock("execute format('SET ctx.tenant %s', v)"), "ctx.tenant");
-  assertNotes("select run(E'select;\\nSET ctx.tenant TO 1')", "ctx.tenant");
+  assertNotes(inBlock("execute format('set app.tenant = %L', v)"), { settings: ["app.tenant"] });
+  assertNotes(inBlock("execute format('SET ctx.tenant %s', v)"), { settings: ["ctx.tenant"] });
+  assertNotes("select run(E'select;\\nSET ctx.tenant TO 1')", { settings: ["ctx.tenant"] });
   assertNotes(
     inBlock("execute format('set local a.b = %L', v); execute 'select set_config(''c.d'', $1, true)'"),
-    "a.b, c.d",
+    { settings: ["a.b", "c.d"] },
   );
 });
 
 Deno.test("a long name is also noted as PostgreSQL truncates it", () => {
-  assertNotes(`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`);
+  // An identifier has at most 63 bytes.
+  const name = `a.${"b".repeat(64)}`;
+  const truncated = `a.${"b".repeat(63)}`;
+
+  assertNotes(`set ${name} = 1`, { settings: [name, truncated] });
 });
 
 Deno.test("a name that is too long to keep marks the list of settings as incomplete", () => {
-  assertNotes(`set a.${"b".repeat(300)} = 1`, "too many settings");
+  // The limit is 200 characters.
+  assertNotes(`set a.${"b".repeat(300)} = 1`, { markers: ["too many settings"] });
 });
 
+// The marker "computed" says that a statement may change a setting whose name is known only when it runs.
+
 Deno.test("a name that format() fills in is marked as computed", () => {
-  assertNotes(inBlock("execute format('set ctx.%I = 1', n)"), "computed");
-  assertNotes(inBlock("execute format('%s ctx.%I = 1', 'SET', k)"), "computed");
-  assertNotes(inBlock("execute format(E'SET ROLE app;\\nSET ctx.%I = 1', k)"), "computed");
-  assertNotes(inBlock(`execute format('-- ${"why ".repeat(40)}\nSET ctx.%I = 1', k)`), "computed");
-  assertNotes(inBlock("execute format($f$ -- why\n SET ctx.%I = 1 $f$, k)"), "computed");
-  assertNotes(inBlock("execute format('set local.%s = 1', k)"), "computed");
-  assertNotes(inBlock("execute format('set \"local\".%s = 1', k)"), "computed");
+  assertNotes(inBlock("execute format('set ctx.%I = 1', n)"), { markers: ["computed"] });
+  assertNotes(inBlock("execute format('%s ctx.%I = 1', 'SET', k)"), { markers: ["computed"] });
+  assertNotes(inBlock("execute format(E'SET ROLE app;\\nSET ctx.%I = 1', k)"), { markers: ["computed"] });
+  assertNotes(inBlock(`execute format('-- ${"why ".repeat(40)}\nSET ctx.%I = 1', k)`), { markers: ["computed"] });
+  assertNotes(inBlock("execute format($f$ -- why\n SET ctx.%I = 1 $f$, k)"), { markers: ["computed"] });
+  assertNotes(inBlock("execute format('set local.%s = 1', k)"), { markers: ["computed"] });
+  assertNotes(inBlock("execute format('set \"local\".%s = 1', k)"), { markers: ["computed"] });
 });
 
 Deno.test("a name that is concatenated is marked as computed", () => {
-  assertNotes(inBlock("execute $q$SET ctx.$q$ || k || ' = 1'"), "computed");
-  assertNotes("do $f$ begin execute $$SET $$ || k || ' = 1'; end $f$", "computed");
-  assertNotes(inBlock("execute 'set session ' || n || ' = 1'"), "computed");
-  assertNotes(inBlock("execute 'update ' || t || ' set a = 1; set ' || n || ' = 1'"), "computed");
-  assertNotes(inBlock(`q := 'set ' || n; perform '${LONG_TEXT}'; execute q`), "computed");
-  assertNotes(inBlock("execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v)"), "computed");
+  assertNotes(inBlock("execute $q$SET ctx.$q$ || k || ' = 1'"), { markers: ["computed"] });
+  assertNotes("do $f$ begin execute $$SET $$ || k || ' = 1'; end $f$", { markers: ["computed"] });
+  assertNotes(inBlock("execute 'set session ' || n || ' = 1'"), { markers: ["computed"] });
+  assertNotes(inBlock("execute 'update ' || t || ' set a = 1; set ' || n || ' = 1'"), { markers: ["computed"] });
+  assertNotes(inBlock(`q := 'set ' || n; perform '${LONG_TEXT}'; execute q`), { markers: ["computed"] });
+  assertNotes(inBlock("execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v)"), { markers: ["computed"] });
 });
 
 Deno.test("a name that replace() may change is marked as computed", () => {
-  assertNotes(inBlock("execute replace('SET SESSION a.K = 1', 'K', k)"), "a.k, computed");
-  assertNotes(inBlock("execute replace('set a.K = 1', 'K', k)"), "a.k, computed");
-  assertNotes(inBlock("execute replace('select set_config(''a.K'', 1, false)', 'K', k)"), "a.k, computed");
+  // The name as it is written is noted too, in lower case.
+  assertNotes(inBlock("execute replace('SET SESSION a.K = 1', 'K', k)"), { settings: ["a.k"], markers: ["computed"] });
+  assertNotes(inBlock("execute replace('set a.K = 1', 'K', k)"), { settings: ["a.k"], markers: ["computed"] });
+  assertNotes(inBlock("execute replace('select set_config(''a.K'', 1, false)', 'K', k)"), {
+    settings: ["a.k"],
+    markers: ["computed"],
+  });
 });
 
 Deno.test("a name in set_config() is marked as computed unless it is a plain literal", () => {
-  assertNotes("select set_config($1, $2, true)", "computed");
-  assertNotes("select set_config /**/ ('a.b', v, false)", "computed");
-  assertNotes("select set_config($$a.b$$, v, false)", "computed");
-  assertNotes("select set_config(/* name */ 'a.b', v, false)", "computed");
-  assertNotes("select set_config('ctx.' || k, f(v, true), false)", "ctx., computed");
-  assertNotes("select 'a\\'', set_config(n, v, false) --'", "computed");
+  assertNotes("select set_config($1, $2, true)", { markers: ["computed"] });
+  assertNotes("select set_config /**/ ('a.b', v, false)", { markers: ["computed"] });
+  assertNotes("select set_config($$a.b$$, v, false)", { markers: ["computed"] });
+  assertNotes("select set_config(/* name */ 'a.b', v, false)", { markers: ["computed"] });
+  // Here the literal part is also taken for a name.
+  assertNotes("select set_config('ctx.' || k, f(v, true), false)", { settings: ["ctx."], markers: ["computed"] });
+  assertNotes("select 'a\\'', set_config(n, v, false) --'", { markers: ["computed"] });
 });
 
 Deno.test("LOAD is noted wherever a statement can begin", () => {
   const longHeader = `/* ${"a long comment ".repeat(20)} */${" ".repeat(200)}`;
 
-  assertNotes("select 1; /* x */ load 'auto_explain'", "LOAD");
-  assertNotes(`${longHeader} load 'auto_explain'`, "LOAD");
-  assertNotes(inBlock("load 'auto_explain'"), "LOAD");
-  assertNotes(inBlock("execute 'load ''auto_explain'' '"), "LOAD");
+  assertNotes("select 1; /* x */ load 'auto_explain'", { markers: ["LOAD"] });
+  assertNotes(`${longHeader} load 'auto_explain'`, { markers: ["LOAD"] });
+  assertNotes(inBlock("load 'auto_explain'"), { markers: ["LOAD"] });
+  assertNotes(inBlock("execute 'load ''auto_explain'' '"), { markers: ["LOAD"] });
 });
 
 Deno.test("setting the random seed is noted", () => {
-  assertNotes("set seed = 0.5", "SET seed");
-  assertNotes("select set_config('seed', '0.5', false)", "SET seed");
+  assertNotes("set seed = 0.5", { markers: ["SET seed"] });
+  assertNotes("select set_config('seed', '0.5', false)", { markers: ["SET seed"] });
 });
 
 Deno.test("a function that leaves state in the backend is noted", () => {
@@ -296,24 +325,27 @@ Deno.test("a function that leaves state in the backend is noted", () => {
     "isn_weak",
   ];
 
-  for (const name of functions) assertNotes(`select ${name}(x)`, `${name}()`);
+  for (const name of functions) assertNotes(`select ${name}(x)`, { markers: [`${name}()`] });
 });
 
-// A "style" is a setting that changes how the literals of prepared statements are parsed. It is "hidden" if PostgreSQL
-// may not report the change to the client.
+// Settings such as DateStyle and TimeZone decide how the literals of prepared statements are parsed. A change of one
+// gets the marker "style", or "hidden_style" if PostgreSQL may not report it to the client.
 
-Deno.test("a change of the time zone is marked as a style", () => {
-  assertNotes("set time zone 'UTC'", "style");
+Deno.test("a change of the time zone is noted, since it affects literals", () => {
+  assertNotes("set time zone 'UTC'", { markers: ["style"] });
 });
 
-Deno.test("a style is hidden if the same request may prepare a statement", () => {
-  assertNotes("set datestyle = dmy; prepare p as select", "style, prepare, hidden_style");
-  assertEquals(summaryOf(parserAfter([prepare("set time zone 'UTC'", { name: "a" })])), "style, hidden_style");
+Deno.test("a change that affects literals is hidden if the same request may prepare a statement", () => {
+  // PostgreSQL reports only the net change of a request, which could set the value back after preparing.
+  assertNotes("set datestyle = dmy; prepare p as select", { markers: ["style", "prepare", "hidden_style"] });
+
+  const parser = parserAfter([prepare("set time zone 'UTC'", { name: "a" })]);
+  assertEquals(notesOf(parser), { markers: ["style", "hidden_style"] });
 });
 
-Deno.test("a style that PostgreSQL never reports is hidden", () => {
+Deno.test("a change that affects literals is hidden if PostgreSQL never reports that setting", () => {
   for (const name of ["timezone_abbreviations", "array_nulls", "transform_null_equals", "lc_monetary"]) {
-    assertNotes(`update pg_settings SET(setting) = row(1) where name = '${name}'`, "hidden_style");
+    assertNotes(`update pg_settings SET(setting) = row(1) where name = '${name}'`, { markers: ["hidden_style"] });
   }
 });
 
@@ -329,24 +361,29 @@ Deno.test("a statement sent during the login is flagged instead of parsed", () =
 
 Deno.test("state is noted wherever a long statement is split for scanning", () => {
   const cases = [
-    { sql: `set${" ".repeat(900)}app.tenant = 1`, expected: "app.tenant" },
-    { sql: "select setseed(1)", expected: "setseed()" },
+    { sql: `set${" ".repeat(900)}app.tenant = 1`, expected: { settings: ["app.tenant"] } },
+    { sql: "select setseed(1)", expected: { markers: ["setseed()"] } },
   ];
+  const chunkSize = 1000;
+  // The first part ends with the chunk that takes it beyond SCAN_BYTES.
+  const splitAt = Math.ceil(SCAN_BYTES / chunkSize) * chunkSize;
 
   for (const { sql, expected } of cases) {
-    for (let padding = SCAN_BYTES - 536; padding < SCAN_BYTES + 564; padding += 7) {
+    // This slides `sql` from wholly before the split to wholly after it. A step of 1 would only be slower.
+    for (let padding = splitAt - 1000; padding < splitAt + 100; padding += 7) {
       const message = query(`select '${"x".repeat(padding)}'; ${sql}; select '${"x".repeat(2000)}'`);
-      assertEquals(summaryOf(parserAfter([message])), expected, `after ${padding} bytes`);
+      assertEquals(notesOf(parserAfter([message], { chunkSize })), expected, `after ${padding} bytes`);
     }
   }
 });
 
 Deno.test("a flood of tiny statements in one read is flagged instead of scanned to its end", () => {
+  // Only 2000 statements of one read are scanned.
   const flood = query("set").repeat(8000);
 
   const parser = parserAfter([flood, query("set a.b = 1")], { chunkSize: 100_000 });
 
-  assertEquals(summaryOf(parser), "too many statements at once");
+  assertEquals(notesOf(parser), { markers: ["too many statements at once"] });
 });
 
 /** Asserts whether this unnamed statement is remembered as a FETCH after another one has replaced it. */

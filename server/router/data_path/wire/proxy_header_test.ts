@@ -3,6 +3,7 @@
 import { assertEquals } from "@std/assert";
 import { readProxyHeader } from "./proxy_header.ts";
 
+const FIXED_BYTES = 16;
 const SIGNATURE = [13, 10, 13, 10, 0, 13, 10, 81, 85, 73, 84, 10];
 
 /** The version (high four bits) and the command (low four bits). */
@@ -25,6 +26,7 @@ function zeros(count: number): number[] {
 const IPV4_BLOCK = [...[10, 1, 2, 3], ...[10, 9, 9, 9], ...portBytes(8080), ...portBytes(7432)];
 const IPV4_CLIENT = { host: "10.1.2.3", port: 8080 };
 
+/** The client's port is 80. */
 function ipv6Block(source: readonly number[]): number[] {
   return [...source, ...zeros(16), ...portBytes(80), ...portBytes(81)];
 }
@@ -32,38 +34,52 @@ function ipv6Block(source: readonly number[]): number[] {
 Deno.test("readProxyHeader() reads an IPv4 client", () => {
   const bytes = header(COMMAND.proxy, FAMILY.tcp4, IPV4_BLOCK);
 
-  assertEquals(readProxyHeader(bytes), { kind: "header", size: 28, from: IPV4_CLIENT });
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: FIXED_BYTES + IPV4_BLOCK.length, from: IPV4_CLIENT });
 });
 
 Deno.test("readProxyHeader() reads an IPv6 client", () => {
-  const bytes = header(COMMAND.proxy, FAMILY.tcp6, ipv6Block([0x20, 0x01, 0x0d, 0xb8, ...zeros(11), 1]));
+  const block = ipv6Block([0x20, 0x01, 0x0d, 0xb8, ...zeros(11), 1]);
+  const bytes = header(COMMAND.proxy, FAMILY.tcp6, block);
 
-  assertEquals(readProxyHeader(bytes), { kind: "header", size: 52, from: { host: "2001:db8:0:0:0:0:0:1", port: 80 } });
+  assertEquals(readProxyHeader(bytes), {
+    kind: "header",
+    size: FIXED_BYTES + block.length,
+    from: { host: "2001:db8:0:0:0:0:0:1", port: 80 },
+  });
 });
 
 Deno.test("readProxyHeader() reads an IPv4-mapped address as IPv4", () => {
-  const bytes = header(COMMAND.proxy, FAMILY.tcp6, ipv6Block([...zeros(10), 0xff, 0xff, 10, 1, 2, 3]));
+  const block = ipv6Block([...zeros(10), 0xff, 0xff, 10, 1, 2, 3]);
+  const bytes = header(COMMAND.proxy, FAMILY.tcp6, block);
 
-  assertEquals(readProxyHeader(bytes), { kind: "header", size: 52, from: { host: "10.1.2.3", port: 80 } });
+  assertEquals(readProxyHeader(bytes), {
+    kind: "header",
+    size: FIXED_BYTES + block.length,
+    from: { host: "10.1.2.3", port: 80 },
+  });
 });
 
 Deno.test("readProxyHeader() skips extra fields after the address block", () => {
   const paddingField = [4, 0, 1, 7];
   const bytes = header(COMMAND.proxy, FAMILY.tcp4, [...IPV4_BLOCK, ...paddingField]);
 
-  assertEquals(readProxyHeader(bytes), { kind: "header", size: 32, from: IPV4_CLIENT });
+  assertEquals(readProxyHeader(bytes), {
+    kind: "header",
+    size: FIXED_BYTES + IPV4_BLOCK.length + paddingField.length,
+    from: IPV4_CLIENT,
+  });
 });
 
 Deno.test("readProxyHeader() names no client for a load balancer's own connection", () => {
   const bytes = header(COMMAND.local, FAMILY.unspecified, []);
 
-  assertEquals(readProxyHeader(bytes), { kind: "header", size: 16, from: null });
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: FIXED_BYTES, from: null });
 });
 
 Deno.test("readProxyHeader() names no client if the address block is too short", () => {
   const bytes = header(COMMAND.proxy, FAMILY.tcp4, [1, 2]);
 
-  assertEquals(readProxyHeader(bytes), { kind: "header", size: 18, from: null });
+  assertEquals(readProxyHeader(bytes), { kind: "header", size: FIXED_BYTES + 2, from: null });
 });
 
 Deno.test("readProxyHeader() waits for the rest of an incomplete header", () => {

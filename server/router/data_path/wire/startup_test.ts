@@ -29,31 +29,36 @@ function packet(code: number, body = "", { length = HEADER_BYTES + body.length }
 
 const PARAMETERS = "user\0u\0\0";
 const STARTUP = packet(CODE.v3, PARAMETERS);
-/** Its body is a process ID and a key. */
+/** Its body is the process ID 0x0102, and the key 0xabcd0001. */
 const CANCEL = packet(CODE.cancel, "\0\0\x01\x02\xab\xcd\0\x01");
 
-const PACKETS: readonly (readonly [name: string, bytes: Uint8Array, kind: FirstPacket["kind"]])[] = [
-  ["no bytes", new Uint8Array(), "partial"],
-  ["three bytes of a length", STARTUP.subarray(0, 3), "partial"],
-  ["a truncated startup packet", STARTUP.subarray(0, -4), "partial"],
-  ["a truncated cancel request", CANCEL.subarray(0, -4), "partial"],
-  ["a startup packet", STARTUP, "session"],
-  ["a startup packet that more bytes follow", Uint8Array.of(...STARTUP, 1), "session"],
-  ["protocol 3.2", packet(CODE.v3_2, PARAMETERS), "session"],
-  ["protocol 2", packet(CODE.v2, PARAMETERS), "session"],
-  ["protocol 4", packet(CODE.v4, PARAMETERS), "bad"],
-  ["an SSLRequest", packet(CODE.ssl), "encryption"],
-  ["a GSSENCRequest", packet(CODE.gss), "encryption"],
-  ["a direct TLS handshake", Uint8Array.of(0x16, 3, 1), "tls"],
-  ["an SSLRequest with a body", packet(CODE.ssl, "\0"), "bad_length"],
-  ["HTTP", new TextEncoder().encode("GET / HTTP/1.1\r\n"), "bad_length"],
-  ["two bytes of HTTP", new TextEncoder().encode("GE"), "bad_length"],
-  ["a length below that of the header", packet(CODE.v3, "", { length: 4 }), "bad_length"],
-  ["a length above the maximum", packet(CODE.v3, "", { length: MAX_PACKET_BYTES + 1 }), "bad_length"],
-  ["a cancel request without a key", packet(CODE.cancel, "\0\0\0\x01"), "bad_length"],
+const PACKETS: readonly { name: string; bytes: Uint8Array; kind: FirstPacket["kind"] }[] = [
+  { name: "no bytes", bytes: new Uint8Array(), kind: "partial" },
+  { name: "three bytes of a length", bytes: STARTUP.subarray(0, 3), kind: "partial" },
+  { name: "a truncated startup packet", bytes: STARTUP.subarray(0, -4), kind: "partial" },
+  { name: "a truncated cancel request", bytes: CANCEL.subarray(0, -4), kind: "partial" },
+  { name: "a startup packet", bytes: STARTUP, kind: "session" },
+  { name: "a startup packet that more bytes follow", bytes: Uint8Array.of(...STARTUP, 1), kind: "session" },
+  { name: "protocol 3.2", bytes: packet(CODE.v3_2, PARAMETERS), kind: "session" },
+  { name: "protocol 2", bytes: packet(CODE.v2, PARAMETERS), kind: "session" },
+  { name: "protocol 4", bytes: packet(CODE.v4, PARAMETERS), kind: "bad" },
+  { name: "an SSLRequest", bytes: packet(CODE.ssl), kind: "encryption" },
+  { name: "a GSSENCRequest", bytes: packet(CODE.gss), kind: "encryption" },
+  { name: "a direct TLS handshake", bytes: Uint8Array.of(0x16, 3, 1), kind: "tls" },
+  { name: "an SSLRequest with a body", bytes: packet(CODE.ssl, "\0"), kind: "bad_length" },
+  // Read as the start of a length, these letters are far above the maximum.
+  { name: "HTTP", bytes: new TextEncoder().encode("GET / HTTP/1.1\r\n"), kind: "bad_length" },
+  { name: "two bytes of HTTP", bytes: new TextEncoder().encode("GE"), kind: "bad_length" },
+  { name: "a length below that of the header", bytes: packet(CODE.v3, "", { length: 4 }), kind: "bad_length" },
+  {
+    name: "a length above the maximum",
+    bytes: packet(CODE.v3, "", { length: MAX_PACKET_BYTES + 1 }),
+    kind: "bad_length",
+  },
+  { name: "a cancel request without a key", bytes: packet(CODE.cancel, "\0\0\0\x01"), kind: "bad_length" },
 ];
 
-for (const [name, bytes, kind] of PACKETS) {
+for (const { name, bytes, kind } of PACKETS) {
   Deno.test(`parseFirstPacket() classifies ${name} as ${kind}`, () => {
     assertEquals(parseFirstPacket(bytes).kind, kind);
   });
@@ -65,43 +70,51 @@ Deno.test("parseFirstPacket() reads the process ID and key of a cancel request",
 
 const PLAIN_LOGIN = { user: "u", database: "u", isReplication: false, isPhysical: false };
 
-/** Reads a startup packet with these parameters, each given as "NAME=VALUE". */
-function loginWith(...parameters: string[]): ReturnType<typeof readLogin> {
+/** A startup packet with these parameters, each given as "NAME=VALUE". */
+function startupWith(...parameters: string[]): Uint8Array {
   const fields = parameters.flatMap((parameter) => parameter.split("="));
-  return readLogin(packet(CODE.v3, `${fields.join("\0")}\0\0`));
+  return packet(CODE.v3, `${fields.join("\0")}\0\0`);
 }
 
 Deno.test("readLogin() reads the user and the database", () => {
-  assertEquals(loginWith("user=u", "database=d"), { ...PLAIN_LOGIN, database: "d" });
+  const login = readLogin(startupWith("user=u", "database=d"));
+
+  assertEquals(login, { ...PLAIN_LOGIN, database: "d" });
 });
 
 Deno.test("readLogin() defaults the database to the user's name", () => {
-  assertEquals(loginWith("user=u"), PLAIN_LOGIN);
-  assertEquals(loginWith("user=u", "database="), PLAIN_LOGIN);
+  assertEquals(readLogin(startupWith("user=u")), PLAIN_LOGIN);
+  assertEquals(readLogin(startupWith("user=u", "database=")), PLAIN_LOGIN);
 });
 
 Deno.test("readLogin() takes the last of two users", () => {
-  const login = loginWith("user=u", "user=postgres", "database=");
+  const login = readLogin(startupWith("user=u", "user=postgres", "database="));
 
   assertEquals(login, { ...PLAIN_LOGIN, user: "postgres", database: "postgres" });
 });
 
 Deno.test("readLogin() recognizes physical replication", () => {
-  assertEquals(loginWith("user=u", "replication=true"), { ...PLAIN_LOGIN, isReplication: true, isPhysical: true });
+  const login = readLogin(startupWith("user=u", "replication=true"));
+
+  assertEquals(login, { ...PLAIN_LOGIN, isReplication: true, isPhysical: true });
 });
 
 Deno.test("readLogin() recognizes logical replication", () => {
-  assertEquals(loginWith("user=u", "replication=database"), { ...PLAIN_LOGIN, isReplication: true });
+  const login = readLogin(startupWith("user=u", "replication=database"));
+
+  assertEquals(login, { ...PLAIN_LOGIN, isReplication: true });
 });
 
 Deno.test("readLogin() accepts an abbreviation of off, as PostgreSQL does", () => {
-  assertEquals(loginWith("user=u", "replication=of"), PLAIN_LOGIN);
+  assertEquals(readLogin(startupWith("user=u", "replication=of")), PLAIN_LOGIN);
 });
 
 Deno.test("readLogin() truncates names to 63 bytes, as PostgreSQL does", () => {
   const truncated = "x".repeat(63);
 
-  assertEquals(loginWith(`user=${"x".repeat(70)}`), { ...PLAIN_LOGIN, user: truncated, database: truncated });
+  const login = readLogin(startupWith(`user=${"x".repeat(70)}`));
+
+  assertEquals(login, { ...PLAIN_LOGIN, user: truncated, database: truncated });
 });
 
 Deno.test("readLogin() returns null for unterminated parameters", () => {
