@@ -1,6 +1,6 @@
 // Crash safety of the Raft log's file store. A fixed script of writes runs on an in-memory file system, which is copied
 // before every operation. Each copy, a "crash point", is then crashed or corrupted, and must recover to a state that
-// was acknowledged.
+// was acknowledged. The script, `storeScript()`, follows the tests.
 //
 // The hard state is Raft's term, vote and commit index. `assertHolds(stored, states, where)` asserts that a recovered
 // log is one of `states`. Lower bounds on counts only guard against a test that exercises nothing.
@@ -16,6 +16,7 @@ import {
   compactStep,
   NEW_STORE_LOG,
   resetStep,
+  SCRIPT_SEGMENT_BYTES,
   scriptStore,
   snapshotStep,
   type StoreStep,
@@ -28,79 +29,6 @@ import { CorruptLogError, StorageFailedError } from "./errors.ts";
 
 const SECTOR_BYTES = 512;
 
-/** A step that saves a hard state, with entries `first` to `last` of its term if they are given. */
-function append(
-  { term, commit, votedFor = 1 }: { term: number; commit: number; votedFor?: number },
-  range?: { first: number; last: number; bytes?: number },
-): StoreStep {
-  const entries = range ? storeEntries(range.first, range.last, term, range.bytes) : [];
-  return appendStep(entries, term, commit, votedFor);
-}
-
-/** A short script with every kind of write. Snapshots, compactions and resets take an index and a term. */
-function storeScript(): StoreStep[] {
-  const zeros: Entry = { ...storeEntry(11, 2), data: new Uint8Array(2000) };
-  return [
-    // Appends, and writes that only raise the commit index, which are not synced.
-    append({ term: 1, commit: 0 }),
-    append({ term: 1, commit: 0 }, { first: 1, last: 1 }),
-    append({ term: 1, commit: 1 }, { first: 2, last: 6, bytes: 300 }),
-    append({ term: 1, commit: 4 }),
-    append({ term: 1, commit: 6 }),
-    append({ term: 1, commit: 6 }, { first: 7, last: 10, bytes: 200 }),
-    // A new term overwrites entries. One entry looks like unwritten space, and one is larger than a segment file.
-    append({ term: 2, commit: 6, votedFor: 0 }),
-    append({ term: 2, commit: 6 }, { first: 8, last: 10, bytes: 200 }),
-    appendStep([zeros], 2, 8),
-    append({ term: 2, commit: 9 }),
-    append({ term: 2, commit: 10 }, { first: 12, last: 14, bytes: 600 }),
-    append({ term: 2, commit: 11 }, { first: 15, last: 15, bytes: 20_000 }),
-    // Compactions, with more overwrites in between.
-    snapshotStep(9, 2),
-    compactStep(8, 2),
-    append({ term: 2, commit: 14 }, { first: 16, last: 18, bytes: 900 }),
-    append({ term: 3, commit: 14, votedFor: 2 }),
-    append({ term: 3, commit: 15, votedFor: 2 }, { first: 17, last: 19, bytes: 900 }),
-    append({ term: 3, commit: 17, votedFor: 2 }),
-    snapshotStep(17, 3),
-    compactStep(17, 3),
-    append({ term: 3, commit: 19, votedFor: 2 }, { first: 20, last: 22, bytes: 1000 }),
-    append({ term: 4, commit: 19, votedFor: 3 }, { first: 21, last: 22, bytes: 10 }),
-    append({ term: 4, commit: 20, votedFor: 3 }, { first: 23, last: 25, bytes: 800 }),
-    // A leader's snapshot replaces the log.
-    snapshotStep(40, 5),
-    resetStep(40, 5),
-    append({ term: 5, commit: 41, votedFor: 3 }, { first: 41, last: 43, bytes: 700 }),
-    append({ term: 5, commit: 42, votedFor: 3 }, { first: 44, last: 46, bytes: 700 }),
-    append({ term: 5, commit: 44, votedFor: 3 }),
-    append({ term: 5, commit: 46, votedFor: 3 }, { first: 47, last: 47 }),
-    snapshotStep(44, 5),
-    compactStep(43, 5),
-    append({ term: 5, commit: 47, votedFor: 3 }, { first: 48, last: 49, bytes: 500 }),
-  ];
-}
-
-/** Returns the expected state after 0, 1, 2, … steps. */
-function acknowledgedLogsOf(steps: readonly StoreStep[]): AcknowledgedLog[] {
-  const states = [NEW_STORE_LOG];
-  let state = NEW_STORE_LOG;
-  for (const step of steps) {
-    state = step.after(state);
-    states.push(state);
-  }
-  return states;
-}
-
-/** Appends to a recovered store. Returns the state that the store must have after another power loss. */
-async function appendMore(store: RaftLogStore, stored: StoredLog): Promise<StoredLog> {
-  const last = stored.baseIndex + stored.entries.length;
-  const term = stored.hardState.term + 1;
-  const hardState = { term, votedFor: 9, commit: stored.hardState.commit };
-  const more = storeEntries(last + 1, last + 2, term, 100);
-  await store.append({ hardState, entries: more });
-  return { ...stored, hardState, entries: [...stored.entries, ...more] };
-}
-
 /** The disk just before one of its operations. */
 interface CrashPoint {
   readonly files: MemoryFileSystem;
@@ -112,42 +40,15 @@ const STEPS = storeScript();
 const EXPECTED_STATES = acknowledgedLogsOf(STEPS);
 const FINAL_STATE = present(EXPECTED_STATES.at(-1), "the final state");
 
-/** Runs the script, and copies the disk before each operation. */
-async function recordCrashPoints(): Promise<CrashPoint[]> {
-  const points: CrashPoint[] = [];
-  let acknowledged = 0;
-  const record = (): void => {
-    points.push({ files: files.fork(), acknowledged });
-  };
-  const files: MemoryFileSystem = new MemoryFileSystem({
-    before: ({ kind }) => {
-      if (kind !== "read") record();
-    },
-  });
-  const store = scriptStore(files);
-  await store.open(TEST_IDENTITY);
-  for (const step of STEPS) {
-    await step.run(store);
-    acknowledged++;
-    record();
-  }
-  await store.close();
-  record();
-  return points;
-}
-
-/** Runs the script, and returns the disk after the store was closed. */
-async function diskAfterCleanStop(): Promise<MemoryFileSystem> {
-  const points = await recordCrashPoints();
-  return present(points.at(-1), "the last crash point").files;
-}
-
 /** The states that recovery may find: the acknowledged one, or the one after the step in progress. */
 function allowedStates({ acknowledged }: { acknowledged: number }): AcknowledgedLog[] {
   return EXPECTED_STATES.slice(acknowledged, acknowledged + 2);
 }
 
-/** What a crash does to unsynced data and directory entries. The random outcomes are repeated. */
+/**
+ * What survives a crash. Of unsynced `writes`: none, all, a random prefix or random sectors. Of unsynced changes to
+ * file `names`: none, all or a random part. The random outcomes are listed repeatedly, to try them with several seeds.
+ */
 const PLANS: readonly CrashPlan[] = (["lost", "kept", "prefix", "prefix", "sectors", "sectors", "sectors"] as const)
   .flatMap((writes) => (["lost", "kept", "some"] as const).map((names) => ({ writes, names })));
 
@@ -179,7 +80,8 @@ Deno.test("a crash before any operation loses nothing acknowledged, however writ
 
   for (const [index, point] of points.entries()) {
     for (const [variant, plan] of PLANS.entries()) {
-      const files = point.files.crash(plan, seededRandom(index * 100 + variant));
+      const uniqueSeed = index * 100 + variant;
+      const files = point.files.crash(plan, seededRandom(uniqueSeed));
 
       const where = `crash point ${index}, ${plan.writes}, ${plan.names} (${variant})`;
       await assertSurvives(files, allowedStates(point), where);
@@ -238,14 +140,15 @@ Deno.test("a flipped bit in acknowledged data is reported as corruption, never t
   let refused = 0;
   let tried = 0;
 
-  // The strides sample crash points and offsets, to keep the test fast.
-  for (let index = 9; index < points.length; index += 17) {
+  // An arbitrary sample keeps the test fast. The first offset and the bit vary with the crash point.
+  const sample = { firstPoint: 9, pointStride: 17, byteStride: 13 };
+  for (let index = sample.firstPoint; index < points.length; index += sample.pointStride) {
     const point = present(points[index], "a crash point");
     const random = seededRandom(index);
     const disk = point.files.crash({ writes: "lost", names: "kept" }, random);
     for (const name of await disk.list()) {
       const size = disk.content(name).length;
-      for (let offset = (index * 3) % 13; offset < size; offset += 13) {
+      for (let offset = (index * 3) % sample.byteStride; offset < size; offset += sample.byteStride) {
         const files = disk.fork();
         files.flipBit(name, offset, (offset + index) % 8);
         const stored = await openOrRefuse(files);
@@ -256,6 +159,7 @@ Deno.test("a flipped bit in acknowledged data is reported as corruption, never t
     }
   }
 
+  // Many flips are harmless, as they hit preallocated space that holds no record.
   assertGreater(refused, tried / 8);
 });
 
@@ -287,8 +191,9 @@ Deno.test("after a clean stop, a zeroed sector is reported as corruption unless 
 Deno.test("open() writes nothing when it finds corruption", async () => {
   const disk = await diskAfterCleanStop();
   const name = present((await disk.list()).sort()[0], "first segment");
-  // Byte 700 is among the records, which follow a header of 512 bytes.
-  disk.flipBit(name, 700, 3);
+  // The records follow a header of 512 bytes.
+  const [byteInRecords, anyBit] = [700, 3];
+  disk.flipBit(name, byteInRecords, anyBit);
   const operations: FileOperation[] = [];
   const files = disk.fork({ before: (operation) => void operations.push(operation) });
 
@@ -394,10 +299,12 @@ Deno.test("a write that a full disk refused can be repeated once there is space"
 
 Deno.test("a store on a full disk", async (t) => {
   // The steps share a store, and run in order. The disk fits five segment files.
-  const store = scriptStore(new MemoryFileSystem({ capacityBytes: 5 * 8 * 1024 }));
+  const store = scriptStore(new MemoryFileSystem({ capacityBytes: 5 * SCRIPT_SEGMENT_BYTES }));
   await store.open(TEST_IDENTITY);
-  // A compaction needs a snapshot that covers it.
-  await writeSnapshot(store, 1_000, 1, 10);
+  const moreEntriesThanFit = 1000;
+  // The last step's compaction needs a snapshot that covers it.
+  const snapshot = { index: moreEntriesThanFit, term: 1, bytes: 10 };
+  await writeSnapshot(store, snapshot.index, snapshot.term, snapshot.bytes);
   let hardState = { term: 1, votedFor: 1, commit: 0 };
   let lastIndex = 0;
   const appendEntry = async (): Promise<void> => {
@@ -407,7 +314,7 @@ Deno.test("a store on a full disk", async (t) => {
 
   await t.step("keeps refusing entries", async () => {
     await assertRejects(async () => {
-      for (let count = 0; count < 1000; count++) await appendEntry();
+      for (let count = 0; count < moreEntriesThanFit; count++) await appendEntry();
     }, DiskFullError);
 
     await assertRejects(appendEntry, DiskFullError);
@@ -420,7 +327,7 @@ Deno.test("a store on a full disk", async (t) => {
   });
 
   await t.step("accepts entries again after a compaction", async () => {
-    await store.compact(lastIndex, 1);
+    await store.compact(lastIndex, snapshot.term);
 
     await appendEntry();
   });
@@ -437,3 +344,106 @@ Deno.test("a new store is empty", async () => {
   assertEquals(stored.identity, TEST_IDENTITY);
   await store.close();
 });
+
+/** A step that saves a hard state, with entries `first` to `last` of its term if they are given. */
+function append(
+  { term, commit, votedFor = 1 }: { term: number; commit: number; votedFor?: number },
+  range?: { first: number; last: number; bytes?: number },
+): StoreStep {
+  const entries = range ? storeEntries(range.first, range.last, term, range.bytes) : [];
+  return appendStep(entries, term, commit, votedFor);
+}
+
+/** A short script with every kind of write. Snapshots, compactions and resets take an index and a term. */
+function storeScript(): StoreStep[] {
+  const zeros: Entry = { ...storeEntry(11, 2), data: new Uint8Array(2000) };
+  return [
+    // Appends, and writes that only raise the commit index, which are not synced.
+    append({ term: 1, commit: 0 }),
+    append({ term: 1, commit: 0 }, { first: 1, last: 1 }),
+    append({ term: 1, commit: 1 }, { first: 2, last: 6, bytes: 300 }),
+    append({ term: 1, commit: 4 }),
+    append({ term: 1, commit: 6 }),
+    append({ term: 1, commit: 6 }, { first: 7, last: 10, bytes: 200 }),
+    // A new term overwrites entries. One entry looks like unwritten space, and one is larger than a segment file.
+    append({ term: 2, commit: 6, votedFor: 0 }),
+    append({ term: 2, commit: 6 }, { first: 8, last: 10, bytes: 200 }),
+    appendStep([zeros], 2, 8),
+    append({ term: 2, commit: 9 }),
+    append({ term: 2, commit: 10 }, { first: 12, last: 14, bytes: 600 }),
+    append({ term: 2, commit: 11 }, { first: 15, last: 15, bytes: 20_000 }),
+    // Compactions, with more overwrites in between.
+    snapshotStep(9, 2),
+    compactStep(8, 2),
+    append({ term: 2, commit: 14 }, { first: 16, last: 18, bytes: 900 }),
+    append({ term: 3, commit: 14, votedFor: 2 }),
+    append({ term: 3, commit: 15, votedFor: 2 }, { first: 17, last: 19, bytes: 900 }),
+    append({ term: 3, commit: 17, votedFor: 2 }),
+    snapshotStep(17, 3),
+    compactStep(17, 3),
+    append({ term: 3, commit: 19, votedFor: 2 }, { first: 20, last: 22, bytes: 1000 }),
+    append({ term: 4, commit: 19, votedFor: 3 }, { first: 21, last: 22, bytes: 10 }),
+    append({ term: 4, commit: 20, votedFor: 3 }, { first: 23, last: 25, bytes: 800 }),
+    // A leader's snapshot replaces the log.
+    snapshotStep(40, 5),
+    resetStep(40, 5),
+    append({ term: 5, commit: 41, votedFor: 3 }, { first: 41, last: 43, bytes: 700 }),
+    append({ term: 5, commit: 42, votedFor: 3 }, { first: 44, last: 46, bytes: 700 }),
+    append({ term: 5, commit: 44, votedFor: 3 }),
+    append({ term: 5, commit: 46, votedFor: 3 }, { first: 47, last: 47 }),
+    snapshotStep(44, 5),
+    compactStep(43, 5),
+    append({ term: 5, commit: 47, votedFor: 3 }, { first: 48, last: 49, bytes: 500 }),
+  ];
+}
+
+/** Returns the expected state after 0, 1, 2, … steps. */
+function acknowledgedLogsOf(steps: readonly StoreStep[]): AcknowledgedLog[] {
+  const states = [NEW_STORE_LOG];
+  let state = NEW_STORE_LOG;
+  for (const step of steps) {
+    state = step.after(state);
+    states.push(state);
+  }
+  return states;
+}
+
+/** Runs the script, and copies the disk before each operation. */
+async function recordCrashPoints(): Promise<CrashPoint[]> {
+  const points: CrashPoint[] = [];
+  let acknowledged = 0;
+  const record = (): void => {
+    points.push({ files: files.fork(), acknowledged });
+  };
+  const files: MemoryFileSystem = new MemoryFileSystem({
+    before: ({ kind }) => {
+      if (kind !== "read") record();
+    },
+  });
+  const store = scriptStore(files);
+  await store.open(TEST_IDENTITY);
+  for (const step of STEPS) {
+    await step.run(store);
+    acknowledged++;
+    record();
+  }
+  await store.close();
+  record();
+  return points;
+}
+
+/** Runs the script, and returns the disk after the store was closed. */
+async function diskAfterCleanStop(): Promise<MemoryFileSystem> {
+  const points = await recordCrashPoints();
+  return present(points.at(-1), "the last crash point").files;
+}
+
+/** Appends to a recovered store. Returns the state that the store must have after another power loss. */
+async function appendMore(store: RaftLogStore, stored: StoredLog): Promise<StoredLog> {
+  const last = stored.baseIndex + stored.entries.length;
+  const term = stored.hardState.term + 1;
+  const hardState = { term, votedFor: 9, commit: stored.hardState.commit };
+  const more = storeEntries(last + 1, last + 2, term, 100);
+  await store.append({ hardState, entries: more });
+  return { ...stored, hardState, entries: [...stored.entries, ...more] };
+}

@@ -3,6 +3,8 @@
 //
 // An `AcknowledgedLog` is the model of what the store has promised to keep. A `StoreStep` is one write: `run()`
 // performs it on the store, and `after()` on the model. The hard state is Raft's term, vote and commit index.
+//
+// The probabilities and sizes are arbitrary. They only have to mix all kinds of writes, and fill segments of 8 KiB.
 
 import { assertGreater } from "@std/assert";
 import { present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
@@ -26,8 +28,80 @@ import type { StoredLog } from "../ports.ts";
 const SEEDS = 200;
 const CRASHES_PER_SEED = 8;
 const MAX_STEPS_PER_RUN = 14;
+/** After how many disk operations the power fails: in the first run, and at most in later ones. */
+const OPERATIONS = { firstRun: 60, max: 70 };
 
 class PowerLost extends Error {}
+
+Deno.test("random runs with many crashes lose nothing acknowledged", async () => {
+  const logLengths: number[] = [];
+
+  for (let seed = 1; seed <= SEEDS; seed++) {
+    const logLength = await assertSurvivesCrashes(seed);
+    logLengths.push(logLength);
+  }
+
+  // Runs that always crashed before they wrote anything would prove nothing.
+  assertGreater(Math.max(...logLengths), 40);
+});
+
+/** Crashes one disk repeatedly, and checks each recovery. Returns how many entries the log has reached. */
+async function assertSurvivesCrashes(seed: number): Promise<number> {
+  const random = seededRandom(seed);
+  let files = new MemoryFileSystem({ before: losePowerAfter(OPERATIONS.firstRun) });
+  let allowed: readonly AcknowledgedLog[] = [NEW_STORE_LOG];
+  for (let crash = 0; crash < CRASHES_PER_SEED; crash++) {
+    allowed = await recoverAndRun(files, allowed, random, `seed ${seed}, after ${crash} crashes`);
+    const before = losePowerAfter(between(random, 1, OPERATIONS.max));
+    files = files.crash(randomPlan(random), random, { before });
+  }
+  return allowed[0]?.log.length ?? 0;
+}
+
+/**
+ * Asserts that the store recovers to one of the `allowed` states, and then runs random steps until the power fails.
+ * Returns the states that the next recovery may find.
+ */
+async function recoverAndRun(
+  files: MemoryFileSystem,
+  allowed: readonly AcknowledgedLog[],
+  random: Random,
+  where: string,
+): Promise<readonly AcknowledgedLog[]> {
+  const store = scriptStore(files);
+  let candidates = allowed;
+  try {
+    const stored = await store.open(TEST_IDENTITY);
+    let state = recoveredState(stored, assertHolds(stored, allowed, where));
+    candidates = [state];
+    await assertSnapshotReads(store, stored);
+    for (let count = 0; count < MAX_STEPS_PER_RUN; count++) {
+      const step = randomStep(random, state);
+      const next = step.after(state);
+      // A step that is interrupted may or may not have taken effect.
+      candidates = [state, next];
+      await step.run(store);
+      state = next;
+      candidates = [state];
+    }
+    await store.close();
+  } catch (error) {
+    const lost = error instanceof PowerLost || (error instanceof Error && error.cause instanceof PowerLost);
+    if (!lost) throw new Error(`${where} failed`, { cause: error });
+  }
+  return candidates;
+}
+
+/** The expected state after a recovery, which makes everything that it found durable. */
+function recoveredState(stored: StoredLog, state: AcknowledgedLog): AcknowledgedLog {
+  return {
+    ...state,
+    hardState: stored.hardState,
+    syncedCommit: stored.hardState.commit,
+    base: stored.baseIndex,
+    snapshot: stored.snapshot?.index ?? 0,
+  };
+}
 
 /** Returns a whole number from `low` to `high`. */
 function between(random: Random, low: number, high: number): number {
@@ -108,51 +182,6 @@ function randomStep(random: Random, state: AcknowledgedLog): StoreStep {
   return randomAppend(random, state);
 }
 
-/** The expected state after a recovery, which makes everything that it found durable. */
-function recoveredState(stored: StoredLog, state: AcknowledgedLog): AcknowledgedLog {
-  return {
-    ...state,
-    hardState: stored.hardState,
-    syncedCommit: stored.hardState.commit,
-    base: stored.baseIndex,
-    snapshot: stored.snapshot?.index ?? 0,
-  };
-}
-
-/**
- * Asserts that the store recovers to one of the `allowed` states, and then runs random steps until the power fails.
- * Returns the states that the next recovery may find.
- */
-async function recoverAndRun(
-  files: MemoryFileSystem,
-  allowed: readonly AcknowledgedLog[],
-  random: Random,
-  where: string,
-): Promise<readonly AcknowledgedLog[]> {
-  const store = scriptStore(files);
-  let candidates = allowed;
-  try {
-    const stored = await store.open(TEST_IDENTITY);
-    let state = recoveredState(stored, assertHolds(stored, allowed, where));
-    candidates = [state];
-    await assertSnapshotReads(store, stored);
-    for (let count = 0; count < MAX_STEPS_PER_RUN; count++) {
-      const step = randomStep(random, state);
-      const next = step.after(state);
-      // A step that is interrupted may or may not have taken effect.
-      candidates = [state, next];
-      await step.run(store);
-      state = next;
-      candidates = [state];
-    }
-    await store.close();
-  } catch (error) {
-    const lost = error instanceof PowerLost || (error instanceof Error && error.cause instanceof PowerLost);
-    if (!lost) throw new Error(`${where} failed`, { cause: error });
-  }
-  return candidates;
-}
-
 /** Returns a hook for the disk that allows this many operations other than reads, and fails the rest. */
 function losePowerAfter(operations: number): (operation: FileOperation) => void {
   let left = operations;
@@ -168,25 +197,3 @@ function randomPlan(random: Random): CrashPlan {
   const pick = <T>(choices: readonly T[]): T => present(choices[randomBelow(random, choices.length)], "a choice");
   return { writes: pick(["lost", "kept", "prefix", "sectors"]), names: pick(["lost", "kept", "some"]) };
 }
-
-/** Crashes one disk repeatedly, and checks each recovery. Returns how many entries the log has reached. */
-async function assertSurvivesCrashes(seed: number): Promise<number> {
-  const random = seededRandom(seed);
-  let files = new MemoryFileSystem({ before: losePowerAfter(60) });
-  let allowed: readonly AcknowledgedLog[] = [NEW_STORE_LOG];
-  for (let crash = 0; crash < CRASHES_PER_SEED; crash++) {
-    allowed = await recoverAndRun(files, allowed, random, `seed ${seed}, after ${crash} crashes`);
-    const before = losePowerAfter(between(random, 1, 70));
-    files = files.crash(randomPlan(random), random, { before });
-  }
-  return allowed[0]?.log.length ?? 0;
-}
-
-Deno.test("random runs with many crashes lose nothing acknowledged", async () => {
-  const logLengths: number[] = [];
-
-  for (let seed = 1; seed <= SEEDS; seed++) logLengths.push(await assertSurvivesCrashes(seed));
-
-  // Runs that always crashed before they wrote anything would prove nothing.
-  assertGreater(Math.max(...logLengths), 40);
-});

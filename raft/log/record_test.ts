@@ -2,7 +2,8 @@
 // index). A compact or reset record holds the log's new base, the position after which it starts.
 //
 // Segments are preallocated with zeros. Recovery must tell a "torn" record, whose write was interrupted and which can
-// be dropped, from a "damaged" one, which was complete and may have been acknowledged.
+// be dropped, from a "damaged" one, which was complete and may have been acknowledged. A place at which
+// nothing was written is "blank".
 
 import { assert, assertEquals, assertNotEquals, assertThrows } from "@std/assert";
 import { dataViewOf, InvariantError, seededRandom } from "../../base/mod.ts";
@@ -21,7 +22,7 @@ import {
   MAX_RECORD_ENTRY_BYTES,
 } from "./record.ts";
 
-/** Where the records are written: the segment, the offset, and how far the segment was synced. */
+/** An arbitrary place for the records: the segment's number, the offset, and how far the segment was synced. */
 const POSITION = { sequence: 3, offset: 544, durable: 512 };
 /** Here and below, large numbers check that no field is cut to 32 bits. */
 const HARD_STATE: HardState = { term: 2 ** 40 + 5, votedFor: 3, commit: 9 };
@@ -37,8 +38,9 @@ function inSegment(record: Uint8Array, size = 64 * 1024): Uint8Array {
   return bytes;
 }
 
-function inspect(segment: Uint8Array, { offset, sequence } = POSITION): ReturnType<typeof inspectRecord> {
-  return inspectRecord(segment, dataViewOf(segment), offset, sequence);
+/** What `inspectRecord()` finds at a position of a segment. */
+function stateAt(segment: Uint8Array, { offset, sequence }: typeof POSITION): string {
+  return inspectRecord(segment, dataViewOf(segment), offset, sequence).state;
 }
 
 /** Turns the entries' data into arrays, so that the kind of byte array does not matter to a comparison. */
@@ -84,8 +86,9 @@ for (const [contents, batch] of BATCHES) {
 
   Deno.test(`inspectRecord() reads the header of a batch of ${contents}`, () => {
     const record = encodeBatch(batch, POSITION);
+    const segment = inSegment(record);
 
-    const inspection = inspect(inSegment(record));
+    const inspection = inspectRecord(segment, dataViewOf(segment), POSITION.offset, POSITION.sequence);
 
     assert(inspection.state === "record");
     assertEquals(inspection.header.durable, POSITION.durable);
@@ -100,7 +103,7 @@ for (const [contents, batch] of BATCHES) {
       for (let bit = 0; bit < 8; bit++) {
         const flipped = record.with(at, byte ^ (1 << bit));
 
-        assertEquals(inspect(inSegment(flipped)).state, "damaged", `byte ${at}, bit ${bit}`);
+        assertEquals(stateAt(inSegment(flipped), POSITION), "damaged", `byte ${at}, bit ${bit}`);
       }
     }
   });
@@ -109,7 +112,7 @@ for (const [contents, batch] of BATCHES) {
     const record = encodeBatch(batch, POSITION);
 
     for (let end = 0; end < record.length; end++) {
-      const { state } = inspect(inSegment(record.subarray(0, end)));
+      const state = stateAt(inSegment(record.subarray(0, end)), POSITION);
 
       assert(state === "torn" || state === "blank", `${state} at ${end}`);
     }
@@ -121,11 +124,12 @@ for (const [contents, batch] of BATCHES) {
 
     for (let round = 0; round < 200; round++) {
       const segment = inSegment(record);
+      // A sector that did not reach the disk still has its zeros.
       for (let start = SECTOR_BYTES; start < trailingZerosStart(segment, 0); start += SECTOR_BYTES) {
         if (random.next() < 0.4) segment.fill(0, start, start + SECTOR_BYTES);
       }
 
-      assertNotEquals(inspect(segment).state, "damaged", `round ${round}`);
+      assertNotEquals(stateAt(segment, POSITION), "damaged", `round ${round}`);
     }
   });
 }
@@ -137,7 +141,7 @@ Deno.test("a torn record whose beginning is zeroed is not reported as damaged", 
 
   for (let end = 0; end <= record.length; end++) {
     record.fill(0, 0, end);
-    const { state } = inspect(inSegment(record));
+    const state = stateAt(inSegment(record), POSITION);
 
     assert(state === "torn" || state === "blank", `${state} at ${end}`);
   }
@@ -149,7 +153,7 @@ for (const kind of ["compact", "reset"] as const) {
 
     const record = encodeBase(kind, base, POSITION);
     const segment = inSegment(record);
-    const inspection = inspect(segment);
+    const inspection = inspectRecord(segment, dataViewOf(segment), POSITION.offset, POSITION.sequence);
 
     assertEquals(record.length, BASE_RECORD_BYTES);
     assert(inspection.state === "record");
@@ -165,9 +169,9 @@ Deno.test("a record is valid only at the segment and offset where it was written
   const segment = inSegment(record, 4096);
   segment.set(record, otherOffset.offset);
 
-  assertEquals(inspect(segment, POSITION).state, "record");
-  assertEquals(inspect(segment, otherOffset).state, "damaged");
-  assertEquals(inspect(segment, otherSegment).state, "damaged");
+  assertEquals(stateAt(segment, POSITION), "record");
+  assertEquals(stateAt(segment, otherOffset), "damaged");
+  assertEquals(stateAt(segment, otherSegment), "damaged");
 });
 
 Deno.test("encodeBatch() refuses an entry over the limit", () => {
@@ -189,8 +193,8 @@ Deno.test("trailingZerosStart() finds the end of the nonzero bytes, however a vi
       if (used > 0) bytes[used - 1] = 1;
 
       assertEquals(trailingZerosStart(bytes, 0), used);
-      // The second argument is where the search stops.
-      assertEquals(trailingZerosStart(bytes, 7), Math.max(7, used));
+      const searchStopsAt = 7;
+      assertEquals(trailingZerosStart(bytes, searchStopsAt), Math.max(searchStopsAt, used));
     }
   }
 });

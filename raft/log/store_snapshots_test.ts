@@ -26,6 +26,8 @@ import { createFileLogStore } from "./store.ts";
 
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };
 const BLOCK_BYTES = 64 * 1024;
+/** Three whole blocks, and a part of a fourth. */
+const SNAPSHOT_BYTES = 200_001;
 
 /** Runs a test with an open store in a new directory. The test closes the store. */
 function withOpenStore(run: (store: RaftLogStore, path: string) => Promise<void>): Promise<void> {
@@ -51,18 +53,19 @@ async function namesOtherThanSegments(path: string): Promise<string[]> {
 
 Deno.test("a committed snapshot's metadata survives a restart", () =>
   withOpenStore(async (store, path) => {
-    const meta = await writeUnevenly(store, content(3, 1, 200_001));
+    const meta = await writeUnevenly(store, content(3, 1, SNAPSHOT_BYTES));
     await store.close();
 
-    assertEquals(meta, { ...snapshotOf(3, 1), sizeBytes: 200_001 });
+    assertEquals(meta, { ...snapshotOf(3, 1), sizeBytes: SNAPSHOT_BYTES });
     assertEquals((await reopenedStore(path)).snapshot, meta);
   }));
 
 Deno.test("readSnapshot() returns the written content in chunks of any size", () =>
   withOpenStore(async (store) => {
-    const data = content(3, 1, 200_001);
+    const data = content(3, 1, SNAPSHOT_BYTES);
     const { index } = await writeUnevenly(store, data);
 
+    // Chunks that straddle blocks, that are whole blocks, and that exceed the snapshot.
     for (const chunkBytes of [7_777, BLOCK_BYTES, 2 * BLOCK_BYTES, 300_000]) {
       for (let offset = 0; offset < data.length; offset += chunkBytes) {
         const chunk = await store.readSnapshot(index, offset, chunkBytes);
@@ -75,7 +78,7 @@ Deno.test("readSnapshot() returns the written content in chunks of any size", ()
 
 Deno.test("readSnapshot() returns nothing at the end of the snapshot", () =>
   withOpenStore(async (store) => {
-    const { index, sizeBytes } = await writeSnapshot(store, 3, 1, 200_001);
+    const { index, sizeBytes } = await writeSnapshot(store, 3, 1, SNAPSHOT_BYTES);
 
     const chunk = await store.readSnapshot(index, sizeBytes, 10);
 
@@ -121,6 +124,7 @@ Deno.test("an aborted snapshot leaves the directory as it was", () =>
 Deno.test("open() removes what an interrupted snapshot left", () =>
   withOpenStore(async (store, path) => {
     await store.close();
+    // A snapshot is written to a .tmp file, which its commit renames.
     await Deno.writeFile(`${path}/3.tmp`, content(1, 1));
 
     const reopened = await reopenedStore(path);
@@ -144,7 +148,7 @@ Deno.test("open() falls back to the older snapshot, with a warning, if the newes
     const reopened = await reopenedStore(path, { ...SMALL_SEGMENTS, warn: (message) => warnings.push(message) });
 
     assertEquals(reopened.snapshot?.index, 4);
-    assertEquals(reopened.entries.length, 6);
+    assertEquals(reopened.entries.map(({ index }) => index), [4, 5, 6, 7, 8, 9]);
     assertStringIncludes(warnings[0] ?? "", newest);
   }));
 
@@ -152,6 +156,7 @@ Deno.test("open() fails for as long as the only snapshot is truncated", () =>
   withOpenStore(async (store, path) => {
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
     await writeSnapshot(store, 7, 2);
+    // From here on, the log cannot replace the snapshot.
     await store.compact(7, 2);
     await store.close();
     const file = `${path}/${snapshotName(7, 2)}`;
@@ -247,6 +252,7 @@ Deno.test("close() leaves nothing of snapshots that are being written", () =>
   withOpenStore(async (store, path) => {
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 5, 3, 10) });
     const writer = await store.beginSnapshot(snapshotOf(3, 3));
+    // Neither call is awaited, so close() finds one snapshot in a write and another just beginning.
     const writing = writer.write(content(3, 3, 100_000));
     const beginning = store.beginSnapshot(snapshotOf(4, 3));
 

@@ -59,6 +59,7 @@ Deno.test("a reopened store has everything that was appended", () =>
   withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     const empty = await store.open(TEST_IDENTITY);
+    // About 100 kB, which fill several of the 16 KiB segments.
     const written = storeEntries(1, 200, 3, 500);
     const batchSize = 7;
 
@@ -79,7 +80,7 @@ Deno.test("open() keeps the incarnation that the store was created with", () =>
     await reopenedStore(path);
     const store = createFileLogStore(path, SMALL_SEGMENTS);
 
-    const reopened = await store.open({ ...TEST_IDENTITY, incarnation: 5 });
+    const reopened = await store.open({ ...TEST_IDENTITY, incarnation: TEST_IDENTITY.incarnation + 1 });
     await store.close();
 
     assertEquals(reopened.identity, TEST_IDENTITY);
@@ -167,6 +168,7 @@ Deno.test("open() truncates an incomplete last record, with a single warning", (
     await store.append({ hardState: null, entries: storeEntries(1, 2, 1) });
     await store.close();
     const file = `${path}/${logSegmentName(1)}`;
+    // The byte that begins every record, and four more of its 32-byte header.
     const startOfRecord = [0xa7, 1, 0, 0, 77];
     const offset = await writeAfterData(file, startOfRecord);
     const warnings: string[] = [];
@@ -183,6 +185,7 @@ Deno.test("open() truncates an incomplete last record, with a single warning", (
 Deno.test("open() removes a segment whose header is incomplete, with a single warning", () =>
   withTempDirectory(async (path) => {
     await reopenedStore(path);
+    // The store has preallocated this file, but not yet written to it.
     const nextSegment = `${path}/${logSegmentName(2)}`;
     const startOfHeader = new TextEncoder().encode("PGRA");
     await writeAfterData(nextSegment, startOfHeader);
@@ -202,14 +205,14 @@ Deno.test("open() reports where a record is damaged, instead of truncating the l
     await store.append({ hardState: null, entries: storeEntries(3, 4, 1) });
     await store.close();
     const file = `${path}/${logSegmentName(1)}`;
-    const inFirstRecord = 600;
+    const inFirstRecord = SEGMENT_HEADER_BYTES + 88;
     await flipBitAt(file, inFirstRecord);
     const before = await Deno.readFile(file);
 
     const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
 
     assertEquals(error.file, file);
-    assertEquals(error.offset, SEGMENT_HEADER_BYTES);
+    assertEquals(error.offset, SEGMENT_HEADER_BYTES, "where the first record starts");
     assertEquals(await Deno.readFile(file), before);
   }));
 
@@ -227,6 +230,7 @@ Deno.test("compact() removes the segments that a snapshot covers", () =>
     await store.compact(50, 3);
 
     const segments = (await listNames(path)).filter((name) => name.endsWith(".log"));
+    // Only 10 of the 60 entries are still needed.
     assert(segments.length < before.length / 2, `${segments.length} of ${before.length} are left`);
     await store.close();
   }));
@@ -243,6 +247,7 @@ Deno.test("a reopened store starts after its furthest compaction", () =>
     const reopened = await reopenedStore(path);
     assertEquals(reopened.baseIndex, 50);
     assertEquals(reopened.baseTerm, 3);
+    // What a snapshot covers is committed, so the commit index has risen with the base.
     assertEquals(reopened.hardState, { ...HARD_STATE, commit: 50 });
     assertEquals(indexesOf(reopened), [51, 52, 53, 54, 55, 56, 57, 58, 59, 60]);
   }));
@@ -260,10 +265,11 @@ Deno.test("reset() restarts the log after the snapshot", () =>
     assertEquals(reopened.baseIndex, 500);
     assertEquals(reopened.baseTerm, 3);
     assertEquals(indexesOf(reopened), [501, 502]);
+    // What a snapshot covers is committed.
     assertEquals(reopened.hardState, { ...HARD_STATE, commit: 500 });
   }));
 
-// In each case, the log has entries 1 to 9 of term 2.
+// In each case, the log has entries 1 to 9 of term 2. `index` and `term` are those of the snapshot.
 for (
   const { name, index, term, baseIndex, entryCount } of [
     { name: "keeps a log that agrees with the snapshot", index: 7, term: 2, baseIndex: 0, entryCount: 9 },
