@@ -1,5 +1,7 @@
 // A Raft server whose log on disk is damaged, foreign or failing. Each test runs a group of one: node 1 of cluster
 // "test", with a key-value state machine. A node must refuse such a log without changing it.
+//
+// `putAll()` commits keys through a node. `raftError()` returns the error that a call must fail with.
 
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { crc32 } from "node:zlib";
@@ -52,14 +54,6 @@ async function assertNothingLost(group: TestGroup): Promise<void> {
   await untilGroup(group, "every key", () => KEYS.every((key) => nodeHasKey(node, key)));
 }
 
-async function firstSegment(directory: string): Promise<string> {
-  const names: string[] = [];
-  for await (const { name } of Deno.readDir(directory)) {
-    if (name.endsWith(".log")) names.push(name);
-  }
-  return `${directory}/${present(names.sort()[0], "a segment")}`;
-}
-
 /** Modifies a file during `run`, asserts that `run` does not write to it, and restores it. */
 async function withChange(file: string, change: (bytes: Uint8Array) => void, run: () => Promise<void>): Promise<void> {
   const original = await Deno.readFile(file);
@@ -87,27 +81,10 @@ async function startOn(directory: string, { clusterId = "test", id = 1 } = {}): 
   }
 }
 
-/** Raises the format version in a segment's header, and fixes the header's checksum. */
-function raiseFormatVersion(segment: Uint8Array): void {
-  const versionAt = 8;
-  const checksumAt = SEGMENT_HEADER_BYTES - 8;
-  const view = new DataView(segment.buffer);
-  view.setUint32(versionAt, FORMAT_VERSION + 1, true);
-  view.setUint32(checksumAt, crc32(segment.subarray(0, checksumAt)), true);
-}
-
-/** A file store whose appends fail while `isFailing()` holds. */
-function failingStore(directory: string, isFailing: () => boolean): RaftLogStore {
-  const store = createFileLogStore(directory);
-  return {
-    ...store,
-    append: (batch) => isFailing() ? Promise.reject(new Error("The disk is gone")) : store.append(batch),
-  };
-}
-
 Deno.test("start() refuses a corrupt log, saying where the damage is", async () => {
   await withStoppedNode(async (group, directory) => {
     const file = await firstSegment(directory);
+    // Any byte will do that is followed by further records.
     const inEarlyRecord = SEGMENT_HEADER_BYTES + 300;
     const flipBit = (bytes: Uint8Array): void => {
       bytes[inEarlyRecord] = present(bytes[inEarlyRecord], "a byte") ^ 0x10;
@@ -131,6 +108,7 @@ for (const [owner, identity] of [["cluster", { clusterId: "other" }], ["node", {
     await withStoppedNode(async (group, directory) => {
       const error = await assertRejects(() => startOn(directory, identity), ForeignStoreError);
 
+      // The message names the log's owner.
       assertMatch(error.message, /"test"|node 1/);
       await assertNothingLost(group);
     });
@@ -178,3 +156,29 @@ Deno.test("a storage failure stops the node with the error that its pending prop
     });
   });
 });
+
+async function firstSegment(directory: string): Promise<string> {
+  const names: string[] = [];
+  for await (const { name } of Deno.readDir(directory)) {
+    if (name.endsWith(".log")) names.push(name);
+  }
+  return `${directory}/${present(names.sort()[0], "a segment")}`;
+}
+
+/** Raises the format version in a segment's header, and fixes the header's checksum. */
+function raiseFormatVersion(segment: Uint8Array): void {
+  const versionAt = 8;
+  const checksumAt = SEGMENT_HEADER_BYTES - 8;
+  const view = new DataView(segment.buffer);
+  view.setUint32(versionAt, FORMAT_VERSION + 1, true);
+  view.setUint32(checksumAt, crc32(segment.subarray(0, checksumAt)), true);
+}
+
+/** A file store whose appends fail while `isFailing()` holds. */
+function failingStore(directory: string, isFailing: () => boolean): RaftLogStore {
+  const store = createFileLogStore(directory);
+  return {
+    ...store,
+    append: (batch) => isFailing() ? Promise.reject(new Error("The disk is gone")) : store.append(batch),
+  };
+}

@@ -2,7 +2,8 @@
 // `putAll()` commits keys through a node, so a test that ends with it checks that the cluster still accepts writes.
 // `untilGroup()` waits for a condition, and fails the test if it never holds.
 //
-// A learner is a member without a vote. A witness votes, but does not remain leader.
+// A learner is a member without a vote. A witness votes, but does not remain leader. `snapshotDistance` is the number
+// of entries between snapshots, and an incarnation identifies a node's data directory.
 
 import { assert, assertEquals, assertGreater, assertRejects, assertStrictEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
@@ -244,6 +245,7 @@ Deno.test("an added member", async (t) => {
     await t.step("receives the earlier writes", () => untilHasKeys(group, added, keys));
 
     await t.step("can be moved to another address", async () => {
+      // Only one membership change can be in progress.
       await untilGroup(group, "its promotion is committed", () => {
         const { commitIndex, configurationIndex } = leader.server.status();
         return commitIndex >= configurationIndex;
@@ -310,6 +312,7 @@ async function assertAllNodesHave(group: TestGroup, keys: readonly string[]): Pr
 Deno.test("full restarts from snapshots and logs on disk keep every acknowledged write", async () => {
   await withTempDirectory(async (path) => {
     await withGroup({ size: 3, storeOf: fileStores(path), cluster: { snapshotDistance: 40 } }, async (group) => {
+      // A small log gets a snapshot only after five times snapshotDistance, which is 200 entries.
       const keys = keysOf("k", 250);
       await putAll(await groupLeader(group), keys);
       const termBefore = groupNode(group, 1).server.status().term;
@@ -334,6 +337,8 @@ Deno.test("a few large entries trigger compaction", async () => {
 
     for (let count = 0; count < 20; count++) await server.proposeOperation(oneMegabyte);
 
+    // A snapshot is due after 16 MiB of entries, and the log then keeps at most 8 MiB of them for lagging members.
+    // With the 3 MB that follow, that is less than 13 MB.
     await untilGroup(group, "far less than the 20 MB are left", () => server.status().logSizeBytes < 13_000_000);
   });
 });
@@ -360,6 +365,7 @@ for (const [where, storesIn] of [["in memory", memoryStores], ["on disk", fileSt
       await withGroup({ size: 3, storeOf: storesIn(path), cluster: { snapshotDistance: 20 } }, async (group) => {
         const leader = await groupLeader(group);
         const lagging = await followerOf(group);
+        // A small log gets a snapshot only after five times snapshotDistance, which is 100 entries.
         const missed = keysOf("missed", 150);
         const concurrent = keysOf("concurrent", 200);
         group.network.isolate(lagging.id, true);

@@ -1,5 +1,6 @@
 // A Raft server whose state machine has a bug. Skipping an entry would make the nodes diverge, so the node stops
-// instead, and `server.stopped` resolves with the reason. `putAll()` commits keys through a node.
+// instead, and `server.stopped` resolves with the reason. `putAll()` commits keys through a node, and
+// `raftError()` returns the error that a call must fail with.
 
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present } from "../../base/mod.ts";
@@ -76,7 +77,9 @@ Deno.test("a node whose state machine throws on an entry", async (t) => {
       const error = await raftError(putAll(node, ["poison"]));
 
       assertEquals(error.code, "apply_failed");
-      assertMatch(error.message, new RegExp(`entry ${before.index + 1} of term \\d+ \\(custom`));
+      // "custom" is the kind of the operation.
+      const poisonIndex = before.index + 1;
+      assertMatch(error.message, new RegExp(`entry ${poisonIndex} of term \\d+ \\(custom`));
       assertStringIncludes(error.message, "no such branch; fix the state machine");
       assertEquals(await node.server.stopped, error);
     });
@@ -84,6 +87,7 @@ Deno.test("a node whose state machine throws on an entry", async (t) => {
     if (!hasStopped) return;
 
     await t.step("stops again after a restart", async () => {
+      // The entry is committed, so the node applies it again.
       const restarted = await restartGroupNode(group, node.id);
 
       const error = await restarted.server.stopped;

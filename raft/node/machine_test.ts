@@ -1,6 +1,7 @@
-// How a Raft node calls the application's state machine. `assertWording()` compares a text with a recorded one.
+// How a Raft node calls the application's state machine. `assertWording()` compares a text with its snapshot in
+// tests/wording/snapshots.
 
-import { assertEquals, assertThrows } from "@std/assert";
+import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
 import { createCounterMachine } from "../../docs/examples/counter_machine.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
@@ -44,32 +45,13 @@ class BlockedDisk implements Pick<DriverDisk, "beginSnapshot"> {
   }
 }
 
-/** Creates the driver of a node that has applied its only entry. It has just the ports that a snapshot uses. */
-function createDriver(machine: RaftStateMachine, disk: Pick<DriverDisk, "beginSnapshot">): Driver {
-  const ports = { disk, machine, observer: {}, random: seededRandom(1), nowMs: () => 0 } as DriverPorts;
-  const driver = new Driver(
-    {
-      identity: { clusterId: "test", nodeId: 1, incarnation: 1 },
-      hardState: { term: 1, votedFor: 0, commit: 1 },
-      snapshot: null,
-      baseIndex: 0,
-      baseTerm: 0,
-      entries: [{ index: 1, term: 1, kind: "command", data: new Uint8Array() }],
-    },
-    DEFAULT_CORE_OPTIONS,
-    { distanceEntries: 0, minLogBytes: 0, readBytes: 1024 },
-    ports,
-  );
-  driver.applier.applied = 1;
-  return driver;
-}
-
 Deno.test("Snapshots.take() captures the state at once, even from a generator", () => {
   const state = [1, 2];
   const disk = new BlockedDisk();
   const driver = createDriver(lazyMachine(state), disk);
 
   driver.snapshots.take();
+  // The state changes before the disk has asked for the first chunk.
   state[0] = 9;
   state.push(9);
   disk.unblock();
@@ -97,5 +79,26 @@ Deno.test("callStateMachine() wraps an exception in an apply_failed error that n
   const error = assertThrows(() => callStateMachine("on entry 7", apply), RaftError);
 
   assertEquals(error.code, "apply_failed");
+  assertStringIncludes(error.message, "failed on entry 7: division by zero");
   await assertWording(t, error.message);
 });
+
+/** Creates the driver of a node that has applied its only entry. It has just the ports that a snapshot uses. */
+function createDriver(machine: RaftStateMachine, disk: Pick<DriverDisk, "beginSnapshot">): Driver {
+  const ports = { disk, machine, observer: {}, random: seededRandom(1), nowMs: () => 0 } as DriverPorts;
+  const driver = new Driver(
+    {
+      identity: { clusterId: "test", nodeId: 1, incarnation: 1 },
+      hardState: { term: 1, votedFor: 0, commit: 1 },
+      snapshot: null,
+      baseIndex: 0,
+      baseTerm: 0,
+      entries: [{ index: 1, term: 1, kind: "command", data: new Uint8Array() }],
+    },
+    DEFAULT_CORE_OPTIONS,
+    { distanceEntries: 0, minLogBytes: 0, readBytes: 1024 },
+    ports,
+  );
+  driver.applier.applied = 1;
+  return driver;
+}

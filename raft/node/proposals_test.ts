@@ -10,10 +10,14 @@ import { type CommandId, decodeSessionCommand } from "./session_command.ts";
 import { SESSION_WINDOW, Sessions } from "./sessions.ts";
 
 const TIMEOUT_MS = 60_000;
+/** `sweep()` periodically fails the proposals that are overdue or cancelled. None is overdue at this time. */
+const FIRST_SWEEP_AT_MS = PROPOSAL_SWEEP_MS;
 const OPERATION = { kind: "custom", data: new Uint8Array(1) } as const;
 /** Only the ports that proposals use. The clock stands at 0. */
 const PORTS = { observer: {}, random: seededRandom(1), nowMs: () => 0, wake: () => {} } as DriverPorts;
+/** How many proposals are made that do not fit in the window. */
 const BEYOND_WINDOW = 10;
+const RESEND_AFTER_MS = TIMEOUT_MS;
 
 /** A node with an open session and one unsent proposal. The test takes the role of the Raft log. */
 class TestNode {
@@ -74,6 +78,7 @@ function nodeWithFullWindow(): { node: TestNode; oldest: CommandId } {
 Deno.test("Proposals holds back what is a whole window ahead of the oldest pending proposal", () => {
   const { node } = nodeWithFullWindow();
 
+  // All of the window is applied except the oldest proposal, and nothing beyond it was sent.
   assertEquals(node.succeeded, SESSION_WINDOW - 1);
   assertEquals(node.keptResults, SESSION_WINDOW - 1);
   assertEquals(node.failures, []);
@@ -88,18 +93,19 @@ Deno.test("Proposals moves the window on once the oldest proposal is applied", (
 
   assertEquals(released.length, BEYOND_WINDOW);
   assertEquals(node.succeeded, SESSION_WINDOW + BEYOND_WINDOW);
+  // The released proposals have acknowledged all results before their own.
   assertEquals(node.keptResults, BEYOND_WINDOW);
 });
 
 Deno.test("Proposals fails a cancelled proposal with no_quorum instead of sending it", () => {
   const node = new TestNode();
-  node.send();
+  node.send(); // The proposal that opened the session.
   let isWanted = true;
   node.propose(() => isWanted);
 
   isWanted = false;
   const sent = node.send();
-  node.proposals.sweep(PROPOSAL_SWEEP_MS, TIMEOUT_MS);
+  node.proposals.sweep(FIRST_SWEEP_AT_MS, RESEND_AFTER_MS);
 
   assertEquals(sent, []);
   assertEquals(node.failures, ["no_quorum"]);
@@ -107,13 +113,13 @@ Deno.test("Proposals fails a cancelled proposal with no_quorum instead of sendin
 
 Deno.test("Proposals keeps waiting for a cancelled proposal that was sent, as it may be applied", () => {
   const node = new TestNode();
-  node.send();
+  node.send(); // The proposal that opened the session.
   let isWanted = true;
   node.propose(() => isWanted);
   assertEquals(node.send().length, 1);
 
   isWanted = false;
-  node.proposals.sweep(PROPOSAL_SWEEP_MS, TIMEOUT_MS);
+  node.proposals.sweep(FIRST_SWEEP_AT_MS, RESEND_AFTER_MS);
 
   assertEquals(node.failures, []);
 });

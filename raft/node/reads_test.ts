@@ -1,6 +1,6 @@
 // A node's pending linearizable reads. `takeRequest(nowMs)` batches them into a request for the leader, which confirms
-// it with a log index. `answer(appliedIndex)` completes the reads whose index is applied, and `sweep(nowMs)`
-// handles timeouts. All reads are added at time 0.
+// it with a log index. `answer(appliedIndex)` completes the reads whose index is applied, and
+// `sweep(nowMs, resendAfterMs)` handles timeouts. All reads are added at time 0.
 
 import { assertEquals } from "@std/assert";
 import { present } from "../../base/mod.ts";
@@ -9,6 +9,7 @@ import { Reads } from "./reads.ts";
 
 const RESEND_AFTER_MS = 1000;
 const LONG_TIMEOUT_MS = 5000;
+/** An arbitrary log index. */
 const READ_INDEX = 7;
 
 function createReads(): Reads {
@@ -32,14 +33,14 @@ function sendRequest(reads: Reads, { nowMs = 0 } = {}): number {
   return present(reads.takeRequest(nowMs), "a request");
 }
 
-function confirm(reads: Reads, requestId: number, index = READ_INDEX): void {
+function confirm(reads: Reads, requestId: number, index: number): void {
   reads.onOutcome({ kind: "ready", requestId, index });
 }
 
 Deno.test("Reads completes a confirmed read only once its index is applied", () => {
   const reads = createReads();
   const read = addRead(reads);
-  confirm(reads, sendRequest(reads));
+  confirm(reads, sendRequest(reads), READ_INDEX);
 
   reads.answer(READ_INDEX - 1);
   assertEquals(read.state, "pending");
@@ -56,6 +57,7 @@ Deno.test("Reads fails an unconfirmed read with no_quorum after its timeout", ()
   reads.sweep(99, RESEND_AFTER_MS);
   assertEquals(read.state, "pending");
 
+  // A sweep within 20 ms of the previous one would be skipped.
   reads.sweep(130, RESEND_AFTER_MS);
   assertEquals(read.state, "no_quorum");
   assertEquals(reads.size, 0);
@@ -65,7 +67,7 @@ Deno.test("Reads fails a confirmed read as busy if its index is not applied with
   const reads = createReads();
   const impatient = addRead(reads, { timeoutMs: 100 });
   const patient = addRead(reads, { timeoutMs: 500 });
-  confirm(reads, sendRequest(reads));
+  confirm(reads, sendRequest(reads), READ_INDEX);
 
   reads.sweep(130, RESEND_AFTER_MS);
   assertEquals(impatient.state, "busy");
@@ -83,7 +85,7 @@ Deno.test("Reads resends a request whose response is overdue", () => {
 
   const nowMs = RESEND_AFTER_MS;
   reads.sweep(nowMs, RESEND_AFTER_MS);
-  confirm(reads, sendRequest(reads, { nowMs }));
+  confirm(reads, sendRequest(reads, { nowMs }), READ_INDEX);
   reads.answer(READ_INDEX);
 
   assertEquals(read.state, "done");
@@ -95,7 +97,7 @@ Deno.test("Reads applies a confirmation to earlier requests too", () => {
   reads.add(LONG_TIMEOUT_MS, () => completed.push("earlier"));
   sendRequest(reads);
   reads.add(LONG_TIMEOUT_MS, () => completed.push("confirmed"));
-  confirm(reads, sendRequest(reads));
+  confirm(reads, sendRequest(reads), READ_INDEX);
 
   reads.answer(READ_INDEX - 1);
   assertEquals(completed, []);
@@ -114,7 +116,7 @@ Deno.test("Reads never applies a confirmation to a later request, even if it arr
   const lastRequest = sendRequest(reads);
   const laterIndex = READ_INDEX + 1;
 
-  confirm(reads, secondRequest);
+  confirm(reads, secondRequest, READ_INDEX);
   confirm(reads, firstRequest, laterIndex);
   reads.answer(laterIndex);
   assertEquals(last.state, "pending");

@@ -2,8 +2,9 @@
 // a cluster of key-value state machines on an in-memory network, with IDs from 1, and `putAll()` commits keys.
 //
 // A member's incarnation is a positive number that identifies its data directory. A learner has no vote.
+// `assertWording()` compares texts with their snapshot in tests/wording/snapshots.
 
-import { assert, assertEquals, assertMatch, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes, assertThrows } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import { createKvMachine } from "../../server/kv/machine.ts";
 import {
@@ -31,14 +32,9 @@ import { createMemoryNetwork } from "../transport/mod.ts";
 import { createRaftServer } from "./server.ts";
 import type { NewMember, RaftServer, RaftServerOptions } from "./types.ts";
 
-const INVALID_INCARNATION = /initialize\(\) returns/;
-const INVALID_MEMBER_ID = /must be an integer from 1 to 1000/;
-const NOT_INITIAL_MEMBER = /Node 1 is not among the initial members; add it/;
-const UNKNOWN_MEMBER = /no member has this ID; check/;
-
 const assertWording = wordingOf(import.meta.url);
 
-/** Mirrors the driver's limit. */
+/** How many proposals a node lets wait at a time. */
 const MAX_PENDING_PROPOSALS = 8192;
 const NO_LEADER = 0;
 const UNKNOWN_ID = 9;
@@ -186,21 +182,50 @@ Deno.test("an operation of an unknown kind is refused without stopping the node"
   });
 });
 
-const INVALID_CHANGES: readonly [name: string, call: (leader: RaftServer) => Promise<void>, message: RegExp][] = [
-  ["adding an ID that is taken", (leader) => leader.addMember(member(1)), /ID already exists; remove it first/],
-  ["adding ID 0", (leader) => leader.addMember(member(0)), INVALID_MEMBER_ID],
-  ["adding a fractional ID", (leader) => leader.addMember(member(1.5)), INVALID_MEMBER_ID],
-  ["adding incarnation 0", (leader) => leader.addMember(member(4, { incarnation: 0 })), INVALID_INCARNATION],
-  ["removing an unknown member", (leader) => leader.removeMember(UNKNOWN_ID), UNKNOWN_MEMBER],
-  ["promoting an unknown member", (leader) => leader.promoteMember(UNKNOWN_ID), UNKNOWN_MEMBER],
-  ["promoting a voter", (leader) => leader.promoteMember(1), /already a voter/],
-  ["moving an unknown member", (leader) => leader.moveMember(UNKNOWN_ID, "x"), UNKNOWN_MEMBER],
-  [
-    "a change that expects another configuration",
-    (leader) => leader.removeMember(2, { expectedIndex: 999 }),
-    /a concurrent change was applied first/,
-  ],
-  ["a transfer to an unknown member", (leader) => leader.transferLeadership(UNKNOWN_ID), /specify a reachable voter/],
+// The cluster has the voters 1 to 3.
+const INVALID_CHANGES: readonly { name: string; call: (leader: RaftServer) => Promise<void>; message: RegExp }[] = [
+  {
+    name: "adding an ID that is taken",
+    call: (leader) => leader.addMember(member(1)),
+    message: /ID already exists; remove it first/,
+  },
+  { name: "adding ID 0", call: (leader) => leader.addMember(member(0)), message: /must be an integer from 1 to 1000/ },
+  {
+    name: "adding a fractional ID",
+    call: (leader) => leader.addMember(member(1.5)),
+    message: /must be an integer from 1 to 1000/,
+  },
+  {
+    name: "adding incarnation 0",
+    call: (leader) => leader.addMember(member(4, { incarnation: 0 })),
+    message: /Incarnation 0 .* is invalid; use the one that its initialize\(\) returns/,
+  },
+  {
+    name: "removing an unknown member",
+    call: (leader) => leader.removeMember(UNKNOWN_ID),
+    message: /no member has this ID; check/,
+  },
+  {
+    name: "promoting an unknown member",
+    call: (leader) => leader.promoteMember(UNKNOWN_ID),
+    message: /no member has this ID; check/,
+  },
+  { name: "promoting a voter", call: (leader) => leader.promoteMember(1), message: /already a voter/ },
+  {
+    name: "moving an unknown member",
+    call: (leader) => leader.moveMember(UNKNOWN_ID, "x"),
+    message: /no member has this ID; check/,
+  },
+  {
+    name: "a change that expects another configuration",
+    call: (leader) => leader.removeMember(2, { expectedIndex: 999 }),
+    message: /a concurrent change was applied first/,
+  },
+  {
+    name: "a transfer to an unknown member",
+    call: (leader) => leader.transferLeadership(UNKNOWN_ID),
+    message: /specify a reachable voter/,
+  },
 ];
 
 Deno.test("a leader refuses an invalid change without writing to its log", async (t) => {
@@ -208,7 +233,7 @@ Deno.test("a leader refuses an invalid change without writing to its log", async
     const { server } = await establishedLeader(group);
     const before = server.status();
 
-    for (const [name, call, message] of INVALID_CHANGES) {
+    for (const { name, call, message } of INVALID_CHANGES) {
       await t.step(name, async () => {
         await assertRefused(call(server), "membership", message);
 
@@ -258,6 +283,7 @@ Deno.test("removeMember() refuses a removal that would lose the quorum", async (
     await third.server.stop();
     await untilGroup(group, "the leader sees it", () => leader.server.status().members.some(({ gone }) => gone));
 
+    // That would leave two voters, both needed for a quorum, of which one is down.
     const request = leader.server.removeMember(running.id);
 
     await assertRefused(request, "membership", /bring an unreachable voter online first/);
@@ -271,7 +297,7 @@ Deno.test("addMember() refuses more than MAX_MEMBERS members", async () => {
 
     const request = server.addMember(learner(MAX_MEMBERS + 1));
 
-    await assertRefused(request, "membership", /31 members is reached; remove one first/);
+    await assertRefused(request, "membership", new RegExp(`${MAX_MEMBERS} members is reached; remove one first`));
   });
 });
 
@@ -323,36 +349,46 @@ function loneServer(changes: ServerChanges = {}): RaftServer {
 }
 
 Deno.test("createRaftServer() rejects invalid options", async (t) => {
-  const cases: Record<string, ServerChanges> = {
-    "ID too low": { id: 0 },
-    "ID too high": { id: 1001 },
-    "empty cluster ID": { clusterId: "" },
-    "no heartbeat interval": { heartbeatIntervalMs: 0 },
-    "short election timeout": { electionTimeoutMs: 299 },
-    "entry size too low": { maxEntrySizeBytes: 0 },
-    "entry size too high": { maxEntrySizeBytes: 2 ** 40 },
-    "negative snapshot distance": { snapshotDistance: -1 },
+  const cases: Record<string, { options: ServerChanges; says: string }> = {
+    "ID too low": { options: { id: 0 }, says: "from 1 to 1000" },
+    "ID too high": { options: { id: 1001 }, says: "from 1 to 1000" },
+    "empty cluster ID": { options: { clusterId: "" }, says: "must not be empty" },
+    "no heartbeat interval": { options: { heartbeatIntervalMs: 0 }, says: "must be above 0" },
+    "short election timeout": { options: { electionTimeoutMs: 299 }, says: "3 times heartbeatIntervalMs 100" },
+    "entry size too low": { options: { maxEntrySizeBytes: 0 }, says: "from 1 to 33554432" },
+    "entry size too high": { options: { maxEntrySizeBytes: 2 ** 40 }, says: "from 1 to 33554432" },
+    "negative snapshot distance": { options: { snapshotDistance: -1 }, says: "must be a non-negative integer" },
   };
   const messages: Record<string, string> = {};
 
-  for (const [name, options] of Object.entries(cases)) {
+  for (const [name, { options, says }] of Object.entries(cases)) {
     const error = assertThrows(() => loneServer(options), RaftError);
     assertEquals(error.code, "bad_call");
+    assertStringIncludes(error.message, says);
     messages[name] = error.message;
   }
 
   await assertWording(t, messages);
 });
 
-const INVALID_INITIAL_MEMBERS: readonly [name: string, members: NewMember[], message: RegExp][] = [
-  ["no members", [], NOT_INITIAL_MEMBER],
-  ["members that lack this node", [member(2)], NOT_INITIAL_MEMBER],
-  ["a duplicate ID", [member(1), member(1)], /Duplicate member ID 1/],
-  ["incarnation 0", [member(1, { incarnation: 0 })], INVALID_INCARNATION],
-  ["members without a voter", [learner(1)], /must be a voter/],
+// The server is node 1.
+const INVALID_INITIAL_MEMBERS = [
+  { name: "no members", members: [], message: /Node 1 is not among the initial members; add it/ },
+  {
+    name: "members that lack this node",
+    members: [member(2)],
+    message: /Node 1 is not among the initial members; add it/,
+  },
+  { name: "a duplicate ID", members: [member(1), member(1)], message: /Duplicate member ID 1/ },
+  {
+    name: "incarnation 0",
+    members: [member(1, { incarnation: 0 })],
+    message: /Incarnation 0 .* is invalid; use the one that its initialize\(\) returns/,
+  },
+  { name: "members without a voter", members: [learner(1)], message: /must be a voter/ },
 ];
 
-for (const [name, members, message] of INVALID_INITIAL_MEMBERS) {
+for (const { name, members, message } of INVALID_INITIAL_MEMBERS) {
   Deno.test(`bootstrap() refuses ${name}`, async () => {
     const server = loneServer();
     const { isEmpty } = await server.initialize();

@@ -9,11 +9,17 @@ import { AdminRequests } from "./requests.ts";
 const DEADLINE_MS = 1000;
 const BEFORE_DEADLINE_MS = 10;
 
-/** Requests a transfer. When it ends, its name and "done" or an error code are added to `outcomes`. */
-function requestTransfer(requests: AdminRequests, name: string, outcomes: string[]): void {
+/** How a transfer has ended: "done", or an error code. */
+interface Outcome {
+  readonly name: string;
+  readonly result: string;
+}
+
+/** Requests a transfer, which adds itself to `outcomes` when it ends. */
+function requestTransfer(requests: AdminRequests, name: string, outcomes: Outcome[]): void {
   requests.addTransfer({
     deadlineMs: DEADLINE_MS,
-    done: (error) => outcomes.push(`${name}: ${error?.code ?? "done"}`),
+    done: (error) => outcomes.push({ name, result: error?.code ?? "done" }),
   });
 }
 
@@ -35,19 +41,19 @@ function createTestCore(): Core {
 
 Deno.test("AdminRequests.onTransfer() applies a refusal to the new transfer, not to the one in progress", () => {
   const requests = new AdminRequests(createTestCore());
-  const outcomes: string[] = [];
+  const outcomes: Outcome[] = [];
   requestTransfer(requests, "in progress", outcomes);
   requests.onTransfer("started");
   requestTransfer(requests, "new", outcomes);
 
   requests.onTransfer("no_target");
 
-  assertEquals(outcomes, ["new: membership"]);
+  assertEquals(outcomes, [{ name: "new", result: "membership" }]);
 });
 
 Deno.test("AdminRequests.onTransfer() applies a failure to the transfer in progress, not to a refused one", () => {
   const requests = new AdminRequests(createTestCore());
-  const outcomes: string[] = [];
+  const outcomes: Outcome[] = [];
   requestTransfer(requests, "in progress", outcomes);
   requests.onTransfer("started");
   requestTransfer(requests, "refused", outcomes);
@@ -55,13 +61,13 @@ Deno.test("AdminRequests.onTransfer() applies a failure to the transfer in progr
 
   requests.onTransfer("failed");
 
-  assertEquals(outcomes, ["refused: membership", "in progress: busy"]);
+  assertEquals(outcomes, [{ name: "refused", result: "membership" }, { name: "in progress", result: "busy" }]);
 });
 
 Deno.test("AdminRequests.settle() completes transfers when another node leads, not when this one is re-elected", () => {
   const core = createTestCore();
   const requests = new AdminRequests(core);
-  const outcomes: string[] = [];
+  const outcomes: Outcome[] = [];
   requestTransfer(requests, "first", outcomes);
   requestTransfer(requests, "second", outcomes);
 
@@ -72,16 +78,16 @@ Deno.test("AdminRequests.settle() completes transfers when another node leads, n
 
   core.leaderId = 2;
   requests.settle(BEFORE_DEADLINE_MS);
-  assertEquals(outcomes, ["first: done", "second: done"]);
+  assertEquals(outcomes, [{ name: "first", result: "done" }, { name: "second", result: "done" }]);
 });
 
 Deno.test("AdminRequests.settle() fails every transfer at its deadline", () => {
   const requests = new AdminRequests(createTestCore());
-  const outcomes: string[] = [];
+  const outcomes: Outcome[] = [];
   requestTransfer(requests, "first", outcomes);
   requestTransfer(requests, "second", outcomes);
 
   requests.settle(DEADLINE_MS);
 
-  assertEquals(outcomes, ["first: busy", "second: busy"]);
+  assertEquals(outcomes, [{ name: "first", result: "busy" }, { name: "second", result: "busy" }]);
 });

@@ -14,8 +14,8 @@ import { startSingleMemberCluster } from "./single_member.ts";
 const CLUSTER = { clusterId: "c", electionTimeoutMs: 200, heartbeatIntervalMs: 50 };
 const INCREMENT = { kind: "custom", data: encodeCounterOperation({ type: "increment", by: 1 }) } as const;
 
-/** Runs members 1 to 3 until they have counted to 3, and returns member 1's store. */
-async function storeAtThree({ hasSnapshot }: { hasSnapshot: boolean }): Promise<RaftLogStore> {
+/** Runs members 1 to 3 until they have counted to three, and returns member 1's store. */
+async function storeWithCountOfThree({ hasSnapshot }: { hasSnapshot: boolean }): Promise<RaftLogStore> {
   const network = createMemoryNetwork();
   const members = [1, 2, 3].map((id) => {
     const store = createMemoryLogStore();
@@ -36,25 +36,22 @@ async function storeAtThree({ hasSnapshot }: { hasSnapshot: boolean }): Promise<
   return first.store;
 }
 
-/** What a cluster has in its configuration and its state machine. */
-interface Seen {
-  readonly memberIds: number[];
-  readonly count: number;
-}
-
 /** Recovers a store as a draft, and increments the counter there. Returns the former members and the new count. */
-async function incrementInDraft(store: RaftLogStore, { keep }: { keep: boolean }): Promise<Seen> {
+async function incrementInDraft(
+  store: RaftLogStore,
+  { keep }: { keep: boolean },
+): Promise<{ formerMemberIds: number[]; count: number }> {
   const stateMachine = createCounterMachine();
   const draft = await startSingleMemberCluster({ id: 1, cluster: CLUSTER, stateMachine, store });
   await draft.raft.proposeOperation(INCREMENT);
   const count = Number(await draft.raft.read(() => stateMachine.value()));
   if (keep) await draft.keep();
   await draft.close();
-  return { memberIds: draft.former.members.map(({ id }) => id), count };
+  return { formerMemberIds: draft.former.members.map(({ id }) => id), count };
 }
 
 /** Starts an ordinary server on a store, without any peer, and reads from it. */
-async function readAlone(store: RaftLogStore): Promise<Seen> {
+async function readAlone(store: RaftLogStore): Promise<{ memberIds: number[]; count: number }> {
   const stateMachine = createCounterMachine();
   const transport = createMemoryNetwork().transport(1);
   const server = createRaftServer({ id: 1, cluster: CLUSTER, stateMachine, store, transport });
@@ -67,28 +64,30 @@ async function readAlone(store: RaftLogStore): Promise<Seen> {
 
 for (const [source, hasSnapshot] of [["a log", false], ["a snapshot and a log", true]] as const) {
   Deno.test(`startSingleMemberCluster() recovers one of three members from ${source}`, async () => {
-    const store = await storeAtThree({ hasSnapshot });
+    const store = await storeWithCountOfThree({ hasSnapshot });
 
     const draft = await incrementInDraft(store, { keep: false });
 
-    assertEquals(draft, { memberIds: [1, 2, 3], count: 4 });
+    assertEquals(draft, { formerMemberIds: [1, 2, 3], count: 4 });
   });
 
   Deno.test(`a draft from ${source} leaves the store unchanged without keep()`, async () => {
-    const store = await storeAtThree({ hasSnapshot });
+    const store = await storeWithCountOfThree({ hasSnapshot });
     await incrementInDraft(store, { keep: false });
 
     const secondDraft = await incrementInDraft(store, { keep: false });
 
-    assertEquals(secondDraft, { memberIds: [1, 2, 3], count: 4 });
+    // Had the first draft been stored, this one would find one member and count to 5.
+    assertEquals(secondDraft, { formerMemberIds: [1, 2, 3], count: 4 });
   });
 
   Deno.test(`keep() turns a draft from ${source} into a permanent cluster of one`, async () => {
-    const store = await storeAtThree({ hasSnapshot });
+    const store = await storeWithCountOfThree({ hasSnapshot });
 
     await incrementInDraft(store, { keep: true });
 
-    assertEquals(await readAlone(store), { memberIds: [1], count: 4 });
+    const restarted = await readAlone(store);
+    assertEquals(restarted, { memberIds: [1], count: 4 });
   });
 }
 

@@ -83,6 +83,7 @@ Deno.test("a leader whose disk hangs", async (t) => {
     });
 
     await t.step("is replaced by a leader that accepts writes", async () => {
+      // A leader steps down when its disk has stalled for two election timeouts.
       await untilGroup(group, "another leader", () => {
         const { leaderId } = follower.server.status();
         return leaderId !== NO_LEADER && leaderId !== oldLeader.id;

@@ -50,12 +50,13 @@ Deno.test("taking a snapshot yields to the event loop between its chunks", async
   const counter = new ChunkCounter();
   await withGroup({ size: 1, storeOf: () => countingStore(counter) }, async (group) => {
     const node = await groupLeader(group);
-    // 300 kB of keys make several chunks.
+    // 300 keys of 1 kB each make several chunks of about 64 KiB.
     await putAll(node, keysOf("k".repeat(1000), 300));
     const { snapshotIndex } = node.server.status();
 
     node.server.takeSnapshot();
     await untilGroup(group, "a snapshot", () => node.server.status().snapshotIndex > snapshotIndex);
+    // Lets the counter record the last turn.
     await endOfTurn();
 
     assertGreater(counter.chunksPerTurn.length, 2);

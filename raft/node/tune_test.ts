@@ -62,7 +62,7 @@ for (
 
       assertThrows(() => server.tune(options), RaftError);
 
-      // This is valid only if the election timeout is still 300 ms.
+      // This needs the election timeout of 300 ms. It would throw with the 200 ms that the server was created with.
       server.tune({ heartbeatIntervalMs: 100 });
     }));
 }
