@@ -1,6 +1,7 @@
 // Challenge-response authentication with the cluster's shared secret. The caller signs its request together with a
 // challenge from the server, which is valid once and for a short time. A signature is called a tag, and the verdict
-// "member" means that the request is accepted.
+// "member" means that the request is accepted. An incarnation identifies a node's data directory, and a boot ID its
+// process.
 
 import { assertEquals } from "@std/assert";
 import type { Clock } from "../../base/mod.ts";
@@ -9,6 +10,7 @@ import { Authenticator, type SignedRequest } from "./auth.ts";
 const CHALLENGE_MS = 5000;
 const MAX_USED_CHALLENGES = 3;
 const EMPTY_TAG = { mac: "", signature: "" };
+/** How the server identifies itself in a response. */
 const RESPONDER = { nodeId: 2, incarnation: 9, bootId: "s", content: null };
 
 /** Creates the authenticator of one process, with a clock that only `advance()` moves. */
@@ -104,6 +106,7 @@ Deno.test("verifyRequest() rejects an unsigned request", () => {
   assertEquals(auth.verifyRequest(requestFor(auth), EMPTY_TAG), "wrong_secret");
 });
 
+// Each value differs from the one in `requestFor()`. The tag then no longer matches, just as with another secret.
 const ALTERATIONS: Partial<SignedRequest> = {
   method: "POST",
   path: "/raft/v1/message",
@@ -131,6 +134,7 @@ for (const [field, value] of Object.entries(ALTERATIONS)) {
 
 Deno.test("verifyRequest() is busy after maxUsedChallenges requests, until their challenges expire", () => {
   const { auth, advance } = createAuthenticator();
+  // The server has to remember each used challenge until it expires, to recognize a replay.
   for (let count = 0; count < MAX_USED_CHALLENGES; count++) {
     assertEquals(signAndVerify(auth, requestFor(auth)), "member");
   }

@@ -3,6 +3,7 @@
 //
 // A test node records `messages`, `refusals` such as "9 other_protocol", and `evidence` about its peers' processes:
 // "present 9" when node 9 is reached, and "gone 9" when it is known to have exited. A boot ID identifies a process.
+// `withNodes()` starts a node on localhost for each set of options, with IDs from 1.
 
 import { assertEquals } from "@std/assert";
 import { once } from "node:events";
@@ -24,35 +25,6 @@ import { CHALLENGE_PATH, VERSION_HEADER } from "./protocol.ts";
 
 const FAKE_ID = 9;
 const BOOT_ID = "b";
-
-/** A fake server in the role of node 9. */
-interface FakePeer extends AsyncDisposable {
-  readonly address: string;
-  /** How often a stream was requested. */
-  streamRequests(): number;
-}
-
-/** Starts a peer that supports a range of protocol versions, and answers requests for a stream with `respond`. */
-function fakePeer(respond: (request: Request) => Response | Promise<Response>, versions = "1-1"): FakePeer {
-  const port = freePort();
-  const abort = new AbortController();
-  let streamRequests = 0;
-  const server = Deno.serve({ port, hostname: "127.0.0.1", signal: abort.signal, onListen: () => {} }, (request) => {
-    if (request.url.endsWith(CHALLENGE_PATH)) {
-      return new Response(null, { status: 204, headers: { [VERSION_HEADER]: versions } });
-    }
-    streamRequests += 1;
-    return respond(request);
-  });
-  return {
-    address: `127.0.0.1:${port}`,
-    streamRequests: () => streamRequests,
-    [Symbol.asyncDispose]: async () => {
-      abort.abort();
-      await server.finished;
-    },
-  };
-}
 
 /** Accepts a request for a stream, which stays open after `bytes`. By default it is signed with the right secret. */
 function acceptStream(
@@ -92,30 +64,12 @@ function message(kind: Message["kind"], { from, to = 1 }: { from: number; to?: n
   return sampleMessage(seededRandom(1), kind, { from, to, maxDataBytes: 10 });
 }
 
-function garbage({ length, seed }: { length: number; seed: number }): Uint8Array<ArrayBuffer> {
-  const random = seededRandom(seed);
-  return Uint8Array.from({ length }, () => random.next() * 256);
-}
-
-/** Opens a plain TCP connection to a node. */
-function connectTo(node: TransportTestNode): Promise<Deno.TcpConn> {
-  const { host: hostname, port } = present(node.transport.address(), "address");
-  return Deno.connect({ hostname, port });
-}
-
-/** Sends text to a node, and returns the first line of the response. */
-async function statusLineFor(node: TransportTestNode, request: string): Promise<string | undefined> {
-  using connection = await connectTo(node);
-  await connection.write(new TextEncoder().encode(request));
-  const buffer = new Uint8Array(1024);
-  const count = await connection.read(buffer) ?? 0;
-  return new TextDecoder().decode(buffer.subarray(0, count)).split("\r\n")[0];
-}
-
+const UNKNOWN_KIND = 99;
 // A frame starts with its length in four bytes, and a byte for its kind.
 const BAD_STREAMS: readonly [string, Uint8Array][] = [
   ["garbage", garbage({ length: 5000, seed: 1 })],
-  ["a frame of an unknown kind", Uint8Array.of(0, 0, 0, 2, 99, 99)],
+  ["a frame of an unknown kind", Uint8Array.of(0, 0, 0, 2, UNKNOWN_KIND, 99)],
+  // A length of 2 GiB, which is refused whatever follows.
   ["an oversized frame", Uint8Array.of(0x7f, 0xff, 0xff, 0xff, 20)],
   ["a message from another node", encodeFrame(message("vote", { from: 2 }))],
   ["a message to another node", encodeFrame(message("vote", { from: FAKE_ID, to: 5 }))],
@@ -134,6 +88,7 @@ for (const [what, bytes] of BAD_STREAMS) {
 }
 
 Deno.test("the transport reopens an idle stream without reporting the peer as gone", async () => {
+  // The fake sends nothing on its streams, not even pings.
   await using fake = fakePeer((request) => acceptStream(request));
 
   await withConnectedNodeOf(fake, async (node) => {
@@ -175,6 +130,7 @@ Deno.test("the transport trusts no peer that does not know the secret", async ()
   await withNodeOf(fake, {}, async (node) => {
     await waitFor("a refusal", () => node.refusals.length > 0);
 
+    // "unproven" means that the response lacks a valid signature.
     assertEquals(node.refusals, ["9 unproven"]);
     assertEquals(node.messages, []);
     assertEquals(node.evidence, []);
@@ -182,6 +138,7 @@ Deno.test("the transport trusts no peer that does not know the secret", async ()
 });
 
 Deno.test("the transport reports a peer as gone when a new process answers at its address", async () => {
+  // Every stream seems to come from another process.
   await using fake = fakePeer((request) => acceptStream(request, { bootId: crypto.randomUUID() }));
 
   // The streams are idle, so the node soon reconnects.
@@ -219,4 +176,53 @@ for (const requestLine of ["GET /raft/v1/stream", "POST /raft/v1/message"]) {
       assertEquals(statusLine, "HTTP/1.1 421 Misdirected Request");
     });
   });
+}
+
+/** A fake server in the role of node 9. */
+interface FakePeer extends AsyncDisposable {
+  readonly address: string;
+  /** How often a stream was requested. */
+  streamRequests(): number;
+}
+
+/** Starts a peer that supports a range of protocol versions, and answers requests for a stream with `respond`. */
+function fakePeer(respond: (request: Request) => Response | Promise<Response>, versions = "1-1"): FakePeer {
+  const port = freePort();
+  const abort = new AbortController();
+  let streamRequests = 0;
+  const server = Deno.serve({ port, hostname: "127.0.0.1", signal: abort.signal, onListen: () => {} }, (request) => {
+    if (request.url.endsWith(CHALLENGE_PATH)) {
+      return new Response(null, { status: 204, headers: { [VERSION_HEADER]: versions } });
+    }
+    streamRequests += 1;
+    return respond(request);
+  });
+  return {
+    address: `127.0.0.1:${port}`,
+    streamRequests: () => streamRequests,
+    [Symbol.asyncDispose]: async () => {
+      abort.abort();
+      await server.finished;
+    },
+  };
+}
+
+function garbage({ length, seed }: { length: number; seed: number }): Uint8Array<ArrayBuffer> {
+  const random = seededRandom(seed);
+  return Uint8Array.from({ length }, () => random.next() * 256);
+}
+
+/** Opens a plain TCP connection to a node. */
+function connectTo(node: TransportTestNode): Promise<Deno.TcpConn> {
+  const { host: hostname, port } = present(node.transport.address(), "address");
+  return Deno.connect({ hostname, port });
+}
+
+/** Sends text to a node, and returns the first line of the response. */
+async function statusLineFor(node: TransportTestNode, request: string): Promise<string | undefined> {
+  using connection = await connectTo(node);
+  await connection.write(new TextEncoder().encode(request));
+  const buffer = new Uint8Array(1024);
+  const count = await connection.read(buffer) ?? 0;
+  return new TextDecoder().decode(buffer.subarray(0, count)).split("\r\n")[0];
 }

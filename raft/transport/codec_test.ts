@@ -11,7 +11,7 @@ import { decodeFrame, encodeFrame, type Frame, FRAME_HEADER_BYTES, FRAME_KINDS, 
 const MAX_FRAME_BYTES = 64 * 1024;
 
 /** One frame of every kind, with random fields. The recipient has the highest valid ID. */
-function sampleFrames(random: Random, maxDataBytes = 300): Frame[] {
+function sampleFrames(random: Random, { maxDataBytes = 300 } = {}): Frame[] {
   const messages = sampleMessages(random, { from: 1, to: 1000, maxDataBytes });
   return [
     { kind: "ping", sentAtUs: randomBelow(random, 1e9) },
@@ -23,12 +23,12 @@ function sampleFrames(random: Random, maxDataBytes = 300): Frame[] {
 
 const ENVELOPE = { from: 1, to: 2, fromIncarnation: 1, toIncarnation: 1, term: 1 };
 
-function append(prevIndex: number, entries: Entry[]): Frame {
+function append({ prevIndex, entries }: { prevIndex: number; entries: Entry[] }): Frame {
   return { kind: "append", ...ENVELOPE, prevIndex, prevTerm: 0, commit: 0, entries };
 }
 
-/** Feeds bytes to a decoder in pieces of random size, up to `maxPiece`. */
-function decodeInPieces(random: Random, bytes: Uint8Array, maxPiece: number): Frame[] {
+/** Feeds bytes to a `FrameDecoder` in pieces of random size, up to `maxPiece` bytes. */
+function decodeInPieces(random: Random, bytes: Uint8Array, { maxPiece }: { maxPiece: number }): Frame[] {
   const decoder = new FrameDecoder(MAX_FRAME_BYTES);
   const frames: Frame[] = [];
   for (let at = 0; at < bytes.length;) {
@@ -67,20 +67,23 @@ Deno.test("FrameDecoder decodes every frame, however the bytes are split", () =>
     const frames = sampleFrames(random);
     const bytes = encodeFrames(frames);
 
+    // From single bytes to pieces that hold all frames.
     for (const maxPiece of [1, 7, 500, 100_000]) {
-      assertEquals(decodeInPieces(random, bytes, maxPiece), frames);
+      assertEquals(decodeInPieces(random, bytes, { maxPiece }), frames);
     }
   }
 });
 
 Deno.test("FrameDecoder decodes a frame that is larger than its initial buffer", () => {
-  const frames = sampleFrames(seededRandom(1), 60_000);
+  const maxDataBytes = 60_000;
+  const pieceBytes = 16_384;
+  const frames = sampleFrames(seededRandom(1), { maxDataBytes });
   const decoder = new FrameDecoder(1024 * 1024);
   const bytes = encodeFrames(frames);
   const decoded: Frame[] = [];
 
-  for (let at = 0; at < bytes.length; at += 16_384) {
-    decoded.push(...decoder.decode(bytes.slice(at, at + 16_384)));
+  for (let at = 0; at < bytes.length; at += pieceBytes) {
+    decoded.push(...decoder.decode(bytes.slice(at, at + pieceBytes)));
   }
 
   assertEquals(decoded, frames);
@@ -88,7 +91,7 @@ Deno.test("FrameDecoder decodes a frame that is larger than its initial buffer",
 
 Deno.test("a decoded entry retains no more memory than its own frame", () => {
   const data = new Uint8Array(1000).fill(7);
-  const appendFrame = append(0, [{ index: 1, term: 1, kind: "command", data }]);
+  const appendFrame = append({ prevIndex: 0, entries: [{ index: 1, term: 1, kind: "command", data }] });
   const bytes = encodeFrames(Array.from({ length: 50 }, () => appendFrame));
   const decoder = new FrameDecoder(MAX_FRAME_BYTES);
 
@@ -96,7 +99,7 @@ Deno.test("a decoded entry retains no more memory than its own frame", () => {
     assert(frame.kind === "append");
     const entry = present(frame.entries[0], "the entry");
     assertEquals([...entry.data], [...data]);
-    assert(entry.data.buffer.byteLength < 1200, "its buffer has no room for a second entry");
+    assert(entry.data.buffer.byteLength < 1.2 * data.length, "its buffer has no room for a second entry");
   }
 });
 
@@ -106,16 +109,16 @@ Deno.test("FrameDecoder throws nothing but FormatError for damaged frames", () =
 
   for (let seed = 1; seed <= seeds; seed++) {
     const random = seededRandom(seed);
-    const bytes = encodeFrames(sampleFrames(random, 40));
+    const bytes = encodeFrames(sampleFrames(random, { maxDataBytes: 40 }));
     const damagedBytes = 1 + randomBelow(random, 4);
     for (let count = 0; count < damagedBytes; count++) {
       bytes[randomBelow(random, bytes.length)] = randomBelow(random, 256);
     }
 
-    if (isRefused(() => decodeInPieces(random, bytes, 4000), seed)) refused += 1;
+    if (isRefused(() => decodeInPieces(random, bytes, { maxPiece: 4000 }), seed)) refused += 1;
   }
 
-  // Frames have no checksum, so some damage only changes a value.
+  // Frames have no checksum, so some damage only changes a value. The bound just shows that errors did occur.
   assertGreater(refused, seeds / 3);
 });
 
@@ -127,7 +130,7 @@ Deno.test("FrameDecoder throws nothing but FormatError for frames of random cont
     content[0] = randomBelow(random, FRAME_KINDS.length + 1);
 
     // Either result is fine: `isRefused()` asserts the kind of error.
-    isRefused(() => decodeInPieces(random, framed(content), 300), seed);
+    isRefused(() => decodeInPieces(random, framed(content), { maxPiece: 300 }), seed);
   }
 });
 
@@ -197,9 +200,12 @@ const INVALID_CONTENTS: readonly [string, readonly number[]][] = [
   ["a kind without its fields", [codeOf("append")]],
   ["a byte after a ping's only field", [codeOf("ping"), 0, 0]],
   ["a note that has one of its two bytes", [codeOf("note"), 2, 0]],
+  // The fields are `granted` and a log index.
   ["a boolean that is 2", [...messageBytes("vote_response"), 2, 0]],
   ["node ID 0", messageBytes("timeout_now", { from: [0] })],
+  // 0x69 + 7 * 128. The top bit of a byte says that another follows.
   ["node ID 1001, one above the highest", messageBytes("timeout_now", { from: [0xe9, 7] })],
+  // Seven bytes hold 49 bits, and 0x10 then sets the 54th.
   ["a number above 2^53 - 1", [codeOf("ping"), ...new Array(7).fill(0xff), 0x10]],
   ["an entry after a gap", appendBytes({ prevIndex: 4, entryIndex: 6 })],
   ["members out of order", chunkBytes({ memberIds: [2, 1] })],
@@ -222,8 +228,7 @@ Deno.test("decodeFrame() refuses an entry count that cannot fit in the frame", (
 });
 
 Deno.test("encodeFrame() refuses appended entries with a gap", () => {
-  const prevIndex = 4;
-  const frame = append(prevIndex, [{ index: 6, term: 1, kind: "noop", data: new Uint8Array(0) }]);
+  const frame = append({ prevIndex: 4, entries: [{ index: 6, term: 1, kind: "noop", data: new Uint8Array(0) }] });
 
   assertThrows(() => encodeFrame(frame), InvariantError);
 });

@@ -1,5 +1,7 @@
 // The transport's evidence about peers, which lets Raft elect without a timeout: "gone 2" means that node 2's process
 // has exited, and "present 2" that it may be running. `probe()` asks for fresh evidence about a peer.
+//
+// `withNodes()` starts a node on localhost for each set of options, with IDs from 1. Each records its `evidence`.
 
 import { assertEquals } from "@std/assert";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -13,32 +15,6 @@ import {
 } from "../../tests/kits/raft/http/transport_kit.ts";
 
 const PEER = 2;
-
-/** Starts node 2 in a process of its own, with node 1 at `peerAddress`. */
-function spawnNode(port: number, peerAddress: string): Deno.ChildProcess {
-  const transportModule = import.meta.resolve("./mod.ts");
-  const program = `
-    import { createHttpTransport } from ${JSON.stringify(transportModule)};
-    const node = createHttpTransport({
-      nodeId: ${PEER},
-      incarnation: 1,
-      clusterId: "cluster-a",
-      secret: new Uint8Array([${TEST_SECRET}]),
-      listen: { host: "127.0.0.1", port: ${port} },
-    });
-    await node.start({ message() {}, gone() {}, present() {} });
-    node.setPeers(new Map([[1, ${JSON.stringify(peerAddress)}]]));
-  `;
-  const args = ["eval", "--no-check", program];
-  return new Deno.Command(Deno.execPath(), { args, stdout: "null", stderr: "inherit" }).spawn();
-}
-
-/** Kills a process unless it has exited. */
-async function ensureExited(child: Deno.ChildProcess): Promise<void> {
-  const isRunning = await Promise.race([child.status, null]) === null;
-  if (isRunning) child.kill("SIGKILL");
-  await child.status;
-}
 
 /** Runs a test with a node that is connected to a peer in a child process. `respawn()` starts that peer again. */
 async function withChild(
@@ -83,7 +59,9 @@ Deno.test("a peer whose process is killed", async (t) => {
     });
 
     await t.step("is found gone by a probe", async () => {
-      assertEquals(await probePeer(node), "gone 2");
+      const result = await probePeer(node);
+
+      assertEquals(result, "gone 2");
     });
 
     await t.step("is reported as present after a restart", async () => {
@@ -93,13 +71,16 @@ Deno.test("a peer whose process is killed", async (t) => {
     });
 
     await t.step("is then found present by a probe", async () => {
-      assertEquals(await probePeer(node), "present 2");
+      const result = await probePeer(node);
+
+      assertEquals(result, "present 2");
     });
   });
 });
 
 Deno.test("a peer whose process is only frozen is never reported as gone", async () => {
   await withChild(async (node, child) => {
+    // The kernel still accepts connections for a stopped process.
     child.kill("SIGSTOP");
     await waitFor("its stream is dropped", () => !isReceiving(node));
     await probePeer(node);
@@ -154,6 +135,7 @@ Deno.test("a peer that comes back is reconnected at once, however long the backo
 
     const restarted = await startTransportNode(PEER, { listen });
     try {
+      // The peer's own connection is what ends node 1's backoff of a minute.
       restarted.transport.setPeers(new Map([[node.id, node.address]]));
 
       await untilLatestIs(node, "present 2");
@@ -162,3 +144,29 @@ Deno.test("a peer that comes back is reconnected at once, however long the backo
     }
   });
 });
+
+/** Starts node 2 in a process of its own, with node 1 at `peerAddress`. */
+function spawnNode(port: number, peerAddress: string): Deno.ChildProcess {
+  const transportModule = import.meta.resolve("./mod.ts");
+  const program = `
+    import { createHttpTransport } from ${JSON.stringify(transportModule)};
+    const node = createHttpTransport({
+      nodeId: ${PEER},
+      incarnation: 1,
+      clusterId: "cluster-a",
+      secret: new Uint8Array([${TEST_SECRET}]),
+      listen: { host: "127.0.0.1", port: ${port} },
+    });
+    await node.start({ message() {}, gone() {}, present() {} });
+    node.setPeers(new Map([[1, ${JSON.stringify(peerAddress)}]]));
+  `;
+  const args = ["eval", "--no-check", program];
+  return new Deno.Command(Deno.execPath(), { args, stdout: "null", stderr: "inherit" }).spawn();
+}
+
+/** Kills a process unless it has exited. */
+async function ensureExited(child: Deno.ChildProcess): Promise<void> {
+  const isRunning = await Promise.race([child.status, null]) === null;
+  if (isRunning) child.kill("SIGKILL");
+  await child.status;
+}

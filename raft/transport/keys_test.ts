@@ -19,6 +19,7 @@ const RESPONDER = { nodeId: 2, incarnation: 22, bootId: "b2", content: null };
 interface NodeOptions {
   /** The keys that the node signs with. It has two during a rotation. */
   readonly keys?: readonly KeyPair[];
+  /** The default is the cluster's secret, "s". */
   readonly secret?: string;
   /** The node's latest configuration. */
   readonly members?: Readonly<Record<number, ListedMember>>;
@@ -26,61 +27,22 @@ interface NodeOptions {
   readonly isCommitted?: boolean;
 }
 
-/** One node's authenticator, and how often it has reported a peer that its configuration may be too old for. */
-function createNode(options: NodeOptions): { readonly auth: Authenticator; readonly unknownPeers: () => number } {
-  const { keys = [], secret = "s", index = 10, isCommitted = true } = options;
-  const members: NodeOptions["members"] = options.members ?? MEMBERS;
-  let unknownPeers = 0;
-  const memberKeys: MemberKeys = {
-    memberOf: (id) => members[id] ?? null,
-    index: () => index,
-    ownIndex: () => index,
-    isCommitted: () => isCommitted,
-    sign: (data) => signWith(keys, data),
-    onUnknownPeer: () => unknownPeers += 1,
-  };
-  const auth = new Authenticator({
-    secret: () => new TextEncoder().encode(secret),
-    keys: memberKeys,
-    clock: systemClock(),
-    challengeMs: 60_000,
-    maxUsedChallenges: 10,
-  });
-  return { auth, unknownPeers: () => unknownPeers };
-}
-
-/** Node 1's request, with a challenge from `server`. */
-function requestFor(server: Authenticator, changes: Partial<SignedRequest> = {}): SignedRequest {
-  return {
-    method: "GET",
-    path: "/raft/v1/stream",
-    clusterId: "c",
-    from: 1,
-    incarnation: MEMBERS[1].incarnation,
-    bootId: "b1",
-    to: 2,
-    nonce: "n1",
-    challenge: server.challenge(),
-    version: 2,
-    configurationIndex: 10,
-    body: new Uint8Array(0),
-    ...changes,
-  };
-}
-
 interface RequestCase {
   readonly name: string;
   /** How node 1 differs from a member that signs with its key. */
   readonly caller?: NodeOptions;
+  /** How node 2 differs from one that lists node 1 with `KEY_1` and incarnation 11. */
   readonly server?: NodeOptions;
+  /** How the request differs from one with incarnation 11 and configuration index 10. */
   readonly request?: Partial<SignedRequest>;
   readonly verdict: string;
+  /** How often the server reports a peer that its configuration may be too old for. The default is never. */
   readonly unknownPeers?: number;
 }
 
 const REQUEST_CASES: readonly RequestCase[] = [
   { name: "accepts a member's key", verdict: "member" },
-  { name: "ignores a member's secret", caller: { secret: "x" }, verdict: "member" },
+  { name: "ignores a member's secret", caller: { secret: "wrong" }, verdict: "member" },
   { name: "accepts a member that also has a newer key", caller: { keys: [OTHER_KEY, KEY_1] }, verdict: "member" },
   { name: "refuses a member's ID with only the secret", caller: { keys: [] }, verdict: "wrong_key" },
   { name: "refuses a member's ID with another key", caller: { keys: [OTHER_KEY] }, verdict: "wrong_key" },
@@ -128,7 +90,7 @@ const REQUEST_CASES: readonly RequestCase[] = [
   },
   {
     name: "refuses a newcomer with another secret",
-    caller: { keys: [], secret: "x" },
+    caller: { keys: [], secret: "wrong" },
     server: { members: {} },
     request: { configurationIndex: 0 },
     verdict: "wrong_secret",
@@ -151,7 +113,7 @@ for (const { name, verdict, unknownPeers = 0, ...setup } of REQUEST_CASES) {
 Deno.test("verifyRequest() refuses a member's request that was altered after signing", () => {
   const caller = createNode({ keys: [KEY_1] });
   const server = createNode({ keys: [KEY_2] });
-  const request = requestFor(server.auth);
+  const request = requestFor(server.auth, { version: 2, configurationIndex: 10 });
   const tag = caller.auth.signRequest(request);
 
   assertEquals(server.auth.verifyRequest({ ...request, version: 1 }, tag), "wrong_key");
@@ -182,7 +144,7 @@ for (
 for (
   const { name, keys, responder } of [
     { name: "another key", keys: [OTHER_KEY] },
-    { name: "another incarnation", keys: [KEY_2], responder: { ...RESPONDER, incarnation: 23 } },
+    { name: "another incarnation", keys: [KEY_2], responder: { ...RESPONDER, incarnation: RESPONDER.incarnation + 1 } },
     { name: "only the secret", keys: [] },
   ]
 ) {
@@ -199,3 +161,45 @@ Deno.test("verifyResponse() falls back to the secret on a node that knows no mem
 
   assertEquals(acceptsResponse(newcomer.auth, [KEY_2]), true);
 });
+
+/** An authenticator. `unknownPeers()` counts its reports of a peer that may be newer than its configuration. */
+function createNode(options: NodeOptions): { readonly auth: Authenticator; readonly unknownPeers: () => number } {
+  const { keys = [], secret = "s", index = 10, isCommitted = true } = options;
+  const members: NodeOptions["members"] = options.members ?? MEMBERS;
+  let unknownPeers = 0;
+  const memberKeys: MemberKeys = {
+    memberOf: (id) => members[id] ?? null,
+    index: () => index,
+    ownIndex: () => index,
+    isCommitted: () => isCommitted,
+    sign: (data) => signWith(keys, data),
+    onUnknownPeer: () => unknownPeers += 1,
+  };
+  const auth = new Authenticator({
+    secret: () => new TextEncoder().encode(secret),
+    keys: memberKeys,
+    clock: systemClock(),
+    challengeMs: 60_000,
+    maxUsedChallenges: 10,
+  });
+  return { auth, unknownPeers: () => unknownPeers };
+}
+
+/** Node 1's request, with a challenge from `server`. */
+function requestFor(server: Authenticator, changes: Partial<SignedRequest> = {}): SignedRequest {
+  return {
+    method: "GET",
+    path: "/raft/v1/stream",
+    clusterId: "c",
+    from: 1,
+    incarnation: MEMBERS[1].incarnation,
+    bootId: "b1",
+    to: 2,
+    nonce: "n1",
+    challenge: server.challenge(),
+    version: 2,
+    configurationIndex: 10,
+    body: new Uint8Array(0),
+    ...changes,
+  };
+}

@@ -1,5 +1,7 @@
 // The queue of frames for one peer, which reads them from a stream. Votes, heartbeats and pings are "urgent" and go
 // first. Appends and their responses are "ordered". Each call of `tick(nowMs)` counts as one `pingIntervalMs`.
+// `length` is the number of queued frames, `orderedBytes` the size of the ordered ones, and `dropped` counts the Raft
+// messages that were discarded.
 
 import { assertEquals } from "@std/assert";
 import { setImmediate } from "node:timers/promises";
@@ -170,7 +172,8 @@ Deno.test("PeerOutbox keeps the new stream when the reader of the old one cancel
 Deno.test("PeerOutbox pings a new stream with the time in microseconds", async () => {
   const { outbox, read } = open();
 
-  outbox.tick(1.5);
+  const nowMs = 1.5;
+  outbox.tick(nowMs);
 
   assertEquals(await read(), [{ kind: "ping", sentAtUs: 1500 }]);
 });
@@ -182,7 +185,7 @@ Deno.test("PeerOutbox closes a stream whose frames are not read for more than st
 
   outbox.tick(10); // Queues a ping that is never read.
   outbox.tick(20);
-  outbox.tick(30);
+  outbox.tick(30); // It has waited for exactly stallMs.
   assertEquals(outbox.isOpen, true);
 
   outbox.tick(40);
@@ -202,5 +205,5 @@ Deno.test("PeerOutbox sends a keep-alive only after half of silenceMs without a 
   assertEquals(outbox.length, 0);
 
   outbox.tick(750);
-  assertEquals(outbox.length, 1);
+  assertEquals(outbox.length, 1, "a ping is queued after 500 ms");
 });

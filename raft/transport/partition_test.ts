@@ -48,6 +48,7 @@ Deno.test("a partition between two nodes", async (t) => {
     });
 
     await t.step("is never mistaken for a peer that has exited", () => {
+      // A node's `evidence` lists its reports about peers, such as "present 2" and "gone 2".
       const exits = [...a.evidence, ...b.evidence].filter((event) => event.startsWith("gone"));
 
       assertEquals(exits, []);
@@ -73,7 +74,8 @@ Deno.test("a peer that is too slow for the handshake's timeout gets a longer one
 });
 
 Deno.test("an idle stream is dropped when its peer connects again, as a replaced container does", async () => {
-  // While the peer's port answers, an idle stream is kept for eight times this, which is longer than the test waits.
+  // While the peer's port answers, an idle stream is kept for eight times silenceMs, or 12.8 s. So no timeout can drop
+  // it within the 10 s for which `waitFor()` waits, after the 1.6 s of silence.
   const silenceMs = 1600;
   await withNodes([{ limits: { silenceMs } }, {}], async (a, b) => {
     await using toB = new CutProxy(b.address);
@@ -82,6 +84,7 @@ Deno.test("an idle stream is dropped when its peer connects again, as a replaced
     toB.fromNode.cut();
     await waitFor("the stream is idle", () => (a.transport.stats().get(b.id)?.silentMs ?? 0) > silenceMs);
 
+    // This makes b open a stream of its own to a.
     b.transport.setPeers(new Map([[a.id, a.address]]));
 
     await waitFor("the stream is dropped", () => !isReceiving(a, { from: b }));

@@ -3,9 +3,9 @@
 // with a signed handshake. Besides Raft's messages, a stream carries "notes": one-way messages of the application.
 //
 // A test node records its `messages`, its `refusals` such as "2 wrong_secret", and its `evidence` that a peer is
-// running or has exited.
+// running or has exited. `assertWording()` compares a text with its snapshot in tests/wording/snapshots.
 
-import { assert, assertEquals, assertGreaterOrEqual, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertGreaterOrEqual, assertStringIncludes, assertThrows } from "@std/assert";
 import { setTimeout as sleep } from "node:timers/promises";
 import { present, seededRandom } from "../../base/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
@@ -108,13 +108,14 @@ Deno.test("send() delivers only votes to a peer that has opened no stream", asyn
   await withNodes([PATIENT, PATIENT], async (a, b) => {
     a.transport.setPeers(new Map([[b.id, b.address]]));
 
+    // Node b does not know a's address, so it opens no stream. A vote then travels in a request of its own.
     a.transport.send(sample("pre_vote"));
     a.transport.send(appendOf(10));
     a.transport.send(sample("snapshot_chunk"));
     await waitFor("the vote arrives", () => b.messages.length > 0);
 
     assertEquals(b.messages, [sample("pre_vote")]);
-    assertEquals(statsOf(a, b.id).droppedMessages, 2);
+    assertEquals(statsOf(a, b.id).droppedMessages, 2, "the append and the chunk");
   });
 });
 
@@ -137,12 +138,13 @@ Deno.test("a peer that does not read its stream", async (t) => {
     const stream = await sendRawRequest(node.transport, { method: "GET", path: STREAM_PATH });
 
     await t.step("loses the messages beyond maxQueueBytes", () => {
-      for (let count = 0; count < 40; count++) node.transport.send(appendOf(50_000));
+      const [sent, bytesEach] = [40, 50_000];
+      for (let count = 0; count < sent; count++) node.transport.send(appendOf(bytesEach));
 
       const { queuedBytes, droppedMessages } = statsOf(node, 2);
       assert(queuedBytes <= limits.maxQueueBytes, `${queuedBytes} bytes are queued`);
-      // No more than six of the 40 fit.
-      assertGreaterOrEqual(droppedMessages, 34);
+      const mostThatFit = limits.maxQueueBytes / bytesEach;
+      assertGreaterOrEqual(droppedMessages, sent - mostThatFit);
     });
 
     await t.step("has its stream closed", async () => {
@@ -160,6 +162,7 @@ Deno.test("send() drops a message over the frame limit, with a report", async ()
   await withNodes([{ limits, onProblem: (_peer, what) => problems.push(what) }, { limits }], async (a, b) => {
     await connect(a, b);
 
+    // With the message's other fields, this entry exceeds the limit.
     a.transport.send(appendOf(10_000));
     a.transport.send(appendOf(9_000));
     await waitFor("the smaller one arrives", () => b.messages.length === 1);
@@ -169,13 +172,18 @@ Deno.test("send() drops a message over the frame limit, with a report", async ()
   });
 });
 
-/** Runs a test with two nodes that are not connected yet. `notes` lists what the second receives, as "sender text". */
+interface Note {
+  readonly from: NodeId;
+  readonly text: string;
+}
+
+/** Runs a test with two nodes that are not connected yet. `notes` lists what the second receives. */
 function withNoteReceiver(
-  run: (sender: TransportTestNode, receiver: TransportTestNode, notes: string[]) => Promise<void>,
+  run: (sender: TransportTestNode, receiver: TransportTestNode, notes: Note[]) => Promise<void>,
 ): Promise<void> {
-  const notes: string[] = [];
+  const notes: Note[] = [];
   const onNote = (peer: NodeId, data: Uint8Array): void => {
-    notes.push(`${peer} ${new TextDecoder().decode(data)}`);
+    notes.push({ from: peer, text: new TextDecoder().decode(data) });
   };
   return withNodes([{}, { onNote }], (sender, receiver) => run(sender, receiver, notes));
 }
@@ -191,7 +199,7 @@ Deno.test("note() reaches the peer's application in order", async () => {
     for (const text of ["one", "two", "three"]) sendNote(a, b.id, text);
     await waitFor("all notes arrive", () => notes.length >= 3);
 
-    assertEquals(notes, ["1 one", "1 two", "1 three"]);
+    assertEquals(notes, [{ from: a.id, text: "one" }, { from: a.id, text: "two" }, { from: a.id, text: "three" }]);
   });
 });
 
@@ -206,7 +214,7 @@ Deno.test("note() drops a note for a node that has no stream", async () => {
     sendNote(a, b.id, "delivered");
     await waitFor("a note arrives", () => notes.length > 0);
 
-    assertEquals(notes, ["1 delivered"]);
+    assertEquals(notes, [{ from: a.id, text: "delivered" }]);
   });
 });
 
@@ -216,7 +224,7 @@ Deno.test("the transport keeps an idle stream open", async () => {
     await connect(a, b);
     const openedAtMs = statsOf(a, b.id).receivingSinceMs;
 
-    // Several times as long as a stream may be silent.
+    // Several times silenceMs, after which a stream without any frame, even a ping, is given up.
     await sleep(400);
 
     assertEquals(statsOf(a, b.id).receivingSinceMs, openedAtMs);
@@ -241,7 +249,7 @@ for (
     await withNodes([{}, options], async (a, b) => {
       introduce([a, b]);
       await waitFor("a refusal", () => a.refusals.length > 0);
-      // Long enough for more attempts.
+      // Long enough for more attempts, whose backoff starts at 10 ms.
       await sleep(100);
 
       assertEquals(a.refusals, [`2 ${reason}`]);
@@ -268,6 +276,7 @@ Deno.test("the transport connects to a peer that refused it, once the peer's sec
 
 Deno.test("the transport reports when another node answers at a peer's address", async () => {
   await withNodes([{}, {}], async (a, b) => {
+    // Node b has ID 2.
     a.transport.setPeers(new Map([[3, b.address]]));
     await waitFor("a refusal", () => a.refusals.length > 0);
 
@@ -304,6 +313,7 @@ Deno.test("createHttpTransport() rejects an empty secret", async (t) => {
 
   const error = assertThrows(() => createHttpTransport(options), TypeError);
 
+  assertStringIncludes(error.message, "Secret is empty");
   await assertWording(t, error.message);
 });
 
