@@ -5,7 +5,9 @@
  *
  * Members a, b and c have IDs 1 to 3, and the command runs on a. Under Patroni, b is the primary. A "draft" is the
  * result of the preflight checks: a plan, and the "blockers" that keep it from running. A remote source is migrated by
- * streaming to standbys, which a "cutover" then promotes. `assertWording()` compares a text with a recorded one.
+ * streaming to standbys, which a "cutover" then promotes.
+ *
+ * `assertWording()` compares a text with its snapshot in tests/wording/snapshots. The fakes follow the tests.
  *
  * @module
  */
@@ -28,30 +30,13 @@ const POINT_OF_NO_RETURN = "decide b";
 
 const assertWording = wordingOf(import.meta.url);
 
-const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
+/** Where every server stops. The values are arbitrary. */
 const SHUTDOWN_CHECKPOINT = { systemId: "7", timeline: 3, checkpointLsn: 4096 };
-const DEBIAN_HBA =
-  "local all postgres peer\nlocal all all peer\nhost all all 127.0.0.1/32 md5\nhost all all ::1/128 md5\n";
-/** TLS with Debian's self-signed placeholder certificate. */
-const SNAKEOIL = { ssl: "on", ssl_cert_file: "/etc/ssl/certs/ssl-cert-snakeoil.pem" };
-const DEFAULTS = {
-  listen_addresses: "localhost",
-  port: "5432",
-  ssl: "off",
-  unix_socket_permissions: "0777",
-  archive_mode: "off",
-  max_wal_senders: "10",
-  max_replication_slots: "10",
-};
-const SOURCES: Readonly<Record<SourceReport["source"]["kind"], SourceReport["source"]>> = {
-  patroni: { kind: "patroni", service: "patroni", file: "/p.yml", isEnabled: true },
-  local: { kind: "local", unit: null, startFile: null, args: [], logFile: "", connection: {} },
-  remote: { kind: "remote", connection: {}, slot: "", tablespaces: [] },
-};
 
 type Overrides = Partial<Omit<SourceReport, "server">> & { readonly server?: Partial<AdoptedServerFacts> };
 
 interface Scenario {
+  /** The default is Patroni. */
   readonly source?: keyof typeof SOURCES;
   /** Sees each call, such as `pausePatroni b`, and may throw. */
   readonly onCall?: (call: string) => void;
@@ -62,92 +47,6 @@ interface Scenario {
   /** The names that the operator passes to --accept. */
   readonly accepted?: readonly string[];
   readonly signal?: AbortSignal;
-}
-
-/** What a member reports about a PostgreSQL 17 with Debian's defaults. */
-function serverFacts(overrides: Partial<AdoptedServerFacts>): AdoptedServerFacts {
-  const running = Object.entries({ ...DEFAULTS, ...overrides.parameters }).map(([name, value]) =>
-    [name, { value, byDefault: Reflect.get(DEFAULTS, name) ?? "", isPending: false }] as const
-  );
-  return {
-    systemId: "7",
-    timeline: 3,
-    isPrimary: true,
-    superuser: "postgres",
-    parameters: {},
-    hba: DEBIAN_HBA,
-    ident: "",
-    slots: [],
-    senders: 0,
-    unlogged: [],
-    problems: [],
-    requirements: { major: 17, architecture: "x86_64", bytes: 0, libraries: [], collations: [], tablespaces: [] },
-    ...overrides,
-    running: { ...Object.fromEntries(running), ...overrides.running },
-  };
-}
-
-/** Members that answer every step, and add it to `calls`. */
-function fakeMembers({ source = "patroni", onCall, reports }: Scenario, calls: string[] = []): RunMemberStep {
-  return async (member, step, input) => {
-    const name = member?.name ?? "a";
-    calls.push(`${step} ${name}`);
-    await Promise.try(() => onCall?.(`${step} ${name}`));
-    const report: SourceReport = {
-      name,
-      user: "postgres",
-      source: SOURCES[source],
-      members: MEMBERS,
-      node: { settings: {}, notes: [] },
-      tags: {},
-      problems: [],
-      ...reports?.[name],
-      server: serverFacts({ isPrimary: source !== "patroni" || name === "b", ...reports?.[name]?.server }),
-    };
-    const outputs: Record<string, unknown> = {
-      inspectSource: report,
-      checkMachine: {
-        addresses: ["127.0.0.1", "10.0.0.1", "2001:db8::1"],
-        routerAddress: "10.0.0.1",
-        hasPublicSocket: true,
-        problems: [],
-      },
-      stopPrimary: SHUTDOWN_CHECKPOINT,
-      stopServer: SHUTDOWN_CHECKPOINT,
-      // The member agrees to the decision that the coordinator wants.
-      decide: Reflect.get(input ?? {}, "wanted"),
-      start: { isService: true },
-      cleanUp: { tokens: [] },
-    };
-    return v.parse(STEP_MESSAGES[step].output, outputs[step]);
-  };
-}
-
-/** Runs the preflight checks, and returns the plan with its blockers. */
-function draft(scenario: Scenario): Promise<AdoptionDraft> {
-  const { source, settings = {}, accepted = [] } = scenario;
-  return draftAdoption(fakeMembers(scenario), {
-    from: source === "remote" ? { connection: {}, standbys: [] } : null,
-    patroniService: null,
-    password: null,
-    directory: "/etc/pgraft",
-    overrides: settings,
-    accepted,
-    address: () => Promise.resolve("10.0.0.1"),
-  });
-}
-
-function attemptWith(runStep: RunMemberStep, { plan }: AdoptionDraft, signal = new AbortController().signal): Attempt {
-  return new Attempt({ runStep, warmUp: () => {}, say: () => Promise.resolve(), signal }, plan);
-}
-
-/** Plans an adoption without faults, and returns an attempt to carry it out in the scenario. */
-async function createAttempt(
-  scenario: Scenario,
-): Promise<{ attempt: Attempt; drafted: AdoptionDraft; calls: string[] }> {
-  const drafted = await draft({ source: scenario.source ?? "patroni" });
-  const calls: string[] = [];
-  return { attempt: attemptWith(fakeMembers(scenario, calls), drafted, scenario.signal), drafted, calls };
 }
 
 /** Runs a whole adoption. Returns the steps that it called, and its error or "". */
@@ -227,6 +126,7 @@ for (const [event, scenarioAt] of [["a failure", failingAt], ["Ctrl-C", interrup
 }
 
 Deno.test("a rollback resumes Patroni although a standby is unreachable", async () => {
+  // The first failure starts the rollback, and the second occurs during it.
   const { calls } = await runAdoption(failingAt("stopPatroni c", "restorePatroni c"));
 
   assert(calls.includes("resumePatroni b"), calls.join());
@@ -251,6 +151,7 @@ Deno.test("an attempt that cannot write its files only removes them, as another 
   const { calls, error } = await runAdoption(failingAt("prepare b"));
 
   assertEquals(calls, [
+    // No step restores or stops anything. The primary's record of the attempt goes last, so that --undo still works.
     "prepare b",
     "clearNodeDirectory b",
     "clearNodeDirectory a",
@@ -294,7 +195,7 @@ Deno.test("a migration is not undone while its source is down, so its standbys c
 
 Deno.test("a second cutover does not touch a cluster that has already been promoted", async (t) => {
   const calls: string[] = [];
-  const drafted = await draft({ source: "remote" });
+  const drafted = await draftFor({ source: "remote" });
   const members = fakeMembers({ source: "remote" }, calls);
   // The answer of `decide` shows that an earlier cutover has completed.
   const runStep: RunMemberStep = async (member, step, input) =>
@@ -302,36 +203,54 @@ Deno.test("a second cutover does not touch a cluster that has already been promo
 
   const error = await assertRejects(() => cutOver(attemptWith(runStep, drafted), drafted), Error);
 
+  assertStringIncludes(error.message, "No cutover is pending");
   await assertWording(t, error.message);
   assertEquals(calls, []);
 });
 
 Deno.test("an adoption is refused if there are two primaries", async (t) => {
-  const error = await assertRejects(() => draft({ reports: { c: { server: { isPrimary: true } } } }), Error);
+  const primary = { server: { isPrimary: true } };
 
+  const error = await assertRejects(() => draftFor({ reports: { b: primary, c: primary } }), Error);
+
+  assertStringIncludes(error.message, "must have exactly one primary");
   await assertWording(t, error.message);
 });
 
 Deno.test("an adoption is refused if two members have the same name", async (t) => {
-  const error = await assertRejects(() => draft({ reports: { c: { name: "a" } } }), Error);
+  const error = await assertRejects(() => draftFor({ reports: { c: { name: "a" } } }), Error);
 
+  assertStringIncludes(error.message, "host c identifies itself as a");
   await assertWording(t, error.message);
 });
 
 Deno.test("a member that is inconsistent with the others is a blocker", async (t) => {
+  // The members that a case does not mention have system ID 7, no parameters of their own, and Debian's pg_hba.conf.
   const cases = {
-    "different system ID": { c: { server: { systemId: "8" } } },
-    "different parameter": { c: { server: { parameters: { work_mem: "1MB" } } } },
-    "different pg_hba.conf": { c: { server: { hba: "" } } },
-    "included file": { b: { server: { hba: "local all @admins peer" } } },
-    "wrong listen address": { a: { node: { settings: { "postgresql.listen": "[::]:5432" }, notes: [] } } },
-    "problem on a node": { a: { problems: ["late"] } },
+    "different system ID": {
+      reports: { c: { server: { systemId: "8" } } },
+      says: "c: The system identifier or Patroni member list differs",
+    },
+    "different parameter": {
+      reports: { c: { server: { parameters: { work_mem: "1MB" } } } },
+      says: "c: postgresql.parameters.work_mem differs",
+    },
+    "different pg_hba.conf": { reports: { c: { server: { hba: "" } } }, says: "hba.c will change" },
+    "included file": {
+      reports: { b: { server: { hba: "local all @admins peer" } } },
+      says: "pg_hba rule 1 refers to another file",
+    },
+    "wrong listen address": {
+      reports: { a: { node: { settings: { "postgresql.listen": "[::]:5432" }, notes: [] } } },
+      says: "a: PostgreSQL would not listen on the address that the other nodes connect to",
+    },
+    "problem on a node": { reports: { a: { problems: ["late"] } }, says: "a: late" },
   };
   const messages: Record<string, readonly string[]> = {};
 
-  for (const [name, reports] of Object.entries(cases)) {
-    const { blockers } = await draft({ reports });
-    assert(blockers.length > 0, name);
+  for (const [name, { reports, says }] of Object.entries(cases)) {
+    const { blockers } = await draftFor({ reports });
+    assertStringIncludes(blockers[0] ?? "", says, name);
     messages[name] = blockers;
   }
 
@@ -341,10 +260,25 @@ Deno.test("a member that is inconsistent with the others is a blocker", async (t
 Deno.test("a parameter that differs between members is no blocker if the operator sets it", async () => {
   const reports = { c: { server: { parameters: { work_mem: "1MB" } } } };
 
-  const { blockers } = await draft({ reports, settings: { "postgresql.parameters.work_mem": "1MB" } });
+  const { blockers } = await draftFor({ reports, settings: { "postgresql.parameters.work_mem": "1MB" } });
 
   assertEquals(blockers, []);
 });
+
+/** A source server has these parameters and pg_hba rules, unless a case says otherwise. */
+const DEFAULTS = {
+  listen_addresses: "localhost",
+  port: "5432",
+  ssl: "off",
+  unix_socket_permissions: "0777",
+  archive_mode: "off",
+  max_wal_senders: "10",
+  max_replication_slots: "10",
+};
+const DEBIAN_HBA =
+  "local all postgres peer\nlocal all all peer\nhost all all 127.0.0.1/32 md5\nhost all all ::1/128 md5\n";
+/** TLS with Debian's self-signed placeholder certificate. */
+const SNAKEOIL = { ssl: "on", ssl_cert_file: "/etc/ssl/certs/ssl-cert-snakeoil.pem" };
 
 /** A source server, by what sets it apart from Debian's defaults. It is local unless `source` says otherwise. */
 interface SourceCase extends Partial<AdoptedServerFacts> {
@@ -370,13 +304,17 @@ const HARMLESS: readonly SourceCase[] = [
 
 for (const { name, source = "local", ...server } of HARMLESS) {
   Deno.test(`there is no blocker for ${name}`, async () => {
-    const { blockers } = await draft({ source, reports: { a: { server } } });
+    const { blockers } = await draftFor({ source, reports: { a: { server } } });
 
     assertEquals(blockers, []);
   });
 }
 
-/** What would change for clients, and the argument of --accept that allows it. */
+/**
+ * What would change for clients, and the argument of --accept that allows it. Under pgraft, a server listens on all
+ * IPv4 addresses, has TLS and a Unix socket, and its first pg_hba rules are pgraft's own. The host also has an IPv6
+ * address.
+ */
 const RISKY: readonly (SourceCase & { readonly accept: string })[] = [
   { name: "becoming reachable for remote clients", hba: HBA_WITH_NETWORK, accept: "listen_addresses" },
   {
@@ -461,8 +399,8 @@ for (const { name, accept, source = "local", ...server } of RISKY) {
   Deno.test(`${name} is a blocker until --accept ${accept}`, async () => {
     const scenario: Scenario = { source, reports: { a: { server } } };
 
-    const unaccepted = await draft(scenario);
-    const accepted = await draft({ ...scenario, accepted: [accept] });
+    const unaccepted = await draftFor(scenario);
+    const accepted = await draftFor({ ...scenario, accepted: [accept] });
 
     const suggested = unaccepted.blockers.map((blocker) => /--accept (\S+)$/.exec(blocker)?.[1] ?? blocker);
     assertEquals(suggested, [accept]);
@@ -473,7 +411,7 @@ for (const { name, accept, source = "local", ...server } of RISKY) {
 Deno.test("an adoption keeps wal_level = logical in any letter case", async () => {
   const reports = { a: { server: { parameters: { wal_level: "LOGICAL" } } } };
 
-  const { nodes } = await draft({ source: "local", reports });
+  const { nodes } = await draftFor({ source: "local", reports });
 
   assertEquals(nodes[0]?.config.settings["postgresql.parameters.wal_level"], "logical");
 });
@@ -484,18 +422,20 @@ Deno.test("a plan carries Patroni's tags over", async (t) => {
     c: { tags: { failover_priority: "0", replicatefrom: "a" } },
   };
 
-  const { plan, nodes } = await draft({ reports });
+  const { plan, nodes } = await draftFor({ reports });
 
-  // Each row starts with a member's ID. Patroni's default priority is 1, and pgraft's 100.
+  // Each row starts with a member's ID. Patroni's default priority is 1 and pgraft's 100, so 2 becomes 101.
+  // Patroni never promotes a member of priority 0. A tag that is false is left out.
   assertEquals(plan.tags, [["1", "failover_priority=101"], ["3", "nofailover=true", "cascade_from=1"]]);
-  // The tag "rack" has no equivalent, which a note says.
-  await assertWording(t, nodes.flatMap(({ config }) => config.notes));
+  const notes = nodes.flatMap(({ config }) => config.notes);
+  assertStringIncludes(notes.join(), "tags.rack: no equivalent");
+  await assertWording(t, notes);
 });
 
 for (const source of ["local", "patroni", "remote"] as const) {
   Deno.test(`a dry run for a ${source} source`, async (t) => {
     const server = { parameters: SNAKEOIL, hba: "host shop app 10.1.0.5/32 md5" };
-    const drafted = await draft({ source, reports: { a: { server }, b: { server }, c: { server } } });
+    const drafted = await draftFor({ source, reports: { a: { server }, b: { server }, c: { server } } });
     const printed = formatDraft(drafted).join("\n");
 
     await t.step("shows the new certificate", () => {
@@ -503,10 +443,12 @@ for (const source of ["local", "patroni", "remote"] as const) {
     });
 
     await t.step("lists the ports that pgraft will open", () => {
+      // These are the default ports.
       assertMatch(printed, /Ports .*:7400 .*:8008 .*:7432 .*:7433 /);
     });
 
     await t.step("suggests a pg_hba rule for the connection router's address", () => {
+      // The fake members report 10.0.0.1 as the address from which their router connects.
       assertMatch(printed, /config hba add \S+ 'host shop app 10.0.0.1\/32 md5'/);
     });
 
@@ -516,4 +458,97 @@ for (const source of ["local", "patroni", "remote"] as const) {
       assertEquals(names.filter((name) => /\.(hba|ssl)/.test(name)), ["postgresql.hba.rule1"]);
     });
   });
+}
+
+const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
+const SOURCES: Readonly<Record<SourceReport["source"]["kind"], SourceReport["source"]>> = {
+  patroni: { kind: "patroni", service: "patroni", file: "/p.yml", isEnabled: true },
+  local: { kind: "local", unit: null, startFile: null, args: [], logFile: "", connection: {} },
+  remote: { kind: "remote", connection: {}, slot: "", tablespaces: [] },
+};
+
+/** What a member reports about a PostgreSQL 17 with Debian's defaults. */
+function serverFacts(overrides: Partial<AdoptedServerFacts>): AdoptedServerFacts {
+  const running = Object.entries({ ...DEFAULTS, ...overrides.parameters }).map(([name, value]) =>
+    [name, { value, byDefault: Reflect.get(DEFAULTS, name) ?? "", isPending: false }] as const
+  );
+  return {
+    systemId: "7",
+    timeline: 3,
+    isPrimary: true,
+    superuser: "postgres",
+    parameters: {},
+    hba: DEBIAN_HBA,
+    ident: "",
+    slots: [],
+    senders: 0,
+    unlogged: [],
+    problems: [],
+    requirements: { major: 17, architecture: "x86_64", bytes: 0, libraries: [], collations: [], tablespaces: [] },
+    ...overrides,
+    running: { ...Object.fromEntries(running), ...overrides.running },
+  };
+}
+
+/** Members that answer every step, and add it to `calls`. */
+function fakeMembers({ source = "patroni", onCall, reports }: Scenario, calls: string[] = []): RunMemberStep {
+  return async (member, step, input) => {
+    const name = member?.name ?? "a";
+    calls.push(`${step} ${name}`);
+    await Promise.try(() => onCall?.(`${step} ${name}`));
+    const report: SourceReport = {
+      name,
+      user: "postgres",
+      source: SOURCES[source],
+      members: MEMBERS,
+      node: { settings: {}, notes: [] },
+      tags: {},
+      problems: [],
+      ...reports?.[name],
+      server: serverFacts({ isPrimary: source !== "patroni" || name === "b", ...reports?.[name]?.server }),
+    };
+    const outputs: Record<string, unknown> = {
+      inspectSource: report,
+      checkMachine: {
+        addresses: ["127.0.0.1", "10.0.0.1", "2001:db8::1"],
+        routerAddress: "10.0.0.1",
+        hasPublicSocket: true,
+        problems: [],
+      },
+      stopPrimary: SHUTDOWN_CHECKPOINT,
+      stopServer: SHUTDOWN_CHECKPOINT,
+      // The member agrees to the decision that the coordinator wants.
+      decide: Reflect.get(input ?? {}, "wanted"),
+      start: { isService: true },
+      cleanUp: { tokens: [] },
+    };
+    return v.parse(STEP_MESSAGES[step].output, outputs[step]);
+  };
+}
+
+/** Runs the preflight checks of `draftAdoption()`, and returns the plan with its blockers. */
+function draftFor(scenario: Scenario): Promise<AdoptionDraft> {
+  const { source, settings = {}, accepted = [] } = scenario;
+  return draftAdoption(fakeMembers(scenario), {
+    from: source === "remote" ? { connection: {}, standbys: [] } : null,
+    patroniService: null,
+    password: null,
+    directory: "/etc/pgraft",
+    overrides: settings,
+    accepted,
+    address: () => Promise.resolve("10.0.0.1"),
+  });
+}
+
+function attemptWith(runStep: RunMemberStep, { plan }: AdoptionDraft, signal = new AbortController().signal): Attempt {
+  return new Attempt({ runStep, warmUp: () => {}, say: () => Promise.resolve(), signal }, plan);
+}
+
+/** Plans an adoption without faults, and returns an attempt to carry it out in the scenario. */
+async function createAttempt(
+  scenario: Scenario,
+): Promise<{ attempt: Attempt; drafted: AdoptionDraft; calls: string[] }> {
+  const drafted = await draftFor({ source: scenario.source ?? "patroni" });
+  const calls: string[] = [];
+  return { attempt: attemptWith(fakeMembers(scenario, calls), drafted, scenario.signal), drafted, calls };
 }
