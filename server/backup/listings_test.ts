@@ -2,7 +2,8 @@
 // request, so listing all 200,000 WAL objects would take 200 requests.
 //
 // The archive covers the days 0 to 20. The backup of day N has the ID "N" and the name "dayN". It is a full backup on
-// the days 0, 7 and 14, and otherwise builds on that of the day before.
+// the days 0, 7 and 14, and otherwise builds on that of the day before. WAL objects are grouped in folders, so that a
+// reader need not list them all.
 
 import { assert, assertEquals } from "@std/assert";
 import {
@@ -28,12 +29,77 @@ import { readReach } from "./restore/reach.ts";
 
 const OBJECTS = 200_000;
 const OBJECT_BYTES = 64;
-const OBJECTS_PER_DAY = Math.ceil(OBJECTS / 21);
-/** The numbers of the WAL objects at which a new timeline begins. */
+const DAYS = 21;
+const OBJECTS_PER_DAY = Math.ceil(OBJECTS / DAYS);
+/** The arbitrary numbers of the WAL objects at which a new timeline begins. */
 const FAILOVERS = [70_500, 140_900];
 const NAMES_PER_REQUEST = 1000;
-const MAX_REQUESTS = 20;
+/** A tenth of what listing all WAL would take. */
+const MAX_REQUESTS = OBJECTS / NAMES_PER_REQUEST / 10;
 const KEYS = [generateBackupKey()];
+
+Deno.test("a large archive is read with few listing requests", async (t) => {
+  // The steps share the archive, which is slow to write, and do not change it.
+  const plain = createMemoryStore();
+  const archive = await writeLargeArchive(storeOfArchive(plain, "a"));
+  const { local: { config, machine } } = await idleNode();
+
+  async function assertCheapPlan(to: RestoreTarget, { backupOfDay }: { backupOfDay: number }): Promise<void> {
+    const { access, requests } = countingAccess(plain, config.backup);
+
+    const { plan } = await findRestorePlan(access, KEYS, {
+      to,
+      archive: null,
+      from: null,
+      oldKeys: false,
+      unverified: false,
+    });
+
+    assertEquals(plan.backup.id, String(backupOfDay));
+    assertEquals(plan.chain.length, backupOfDay % 7 + 1, "the backups since the last full one");
+    assert(requests() <= MAX_REQUESTS, `${requests()} requests`);
+  }
+
+  /** Asks three times how far the archive reaches, as a node does that has survived the loss of its cluster. */
+  async function assertCheapReach({ knownWalFolder }: { knownWalFolder: string }): Promise<void> {
+    const { access, requests } = countingAccess(plain, config.backup);
+    const cluster = { ...machine.get(CLUSTER), systemId: archive.systemId };
+    const position = { ...archive.position, folder: knownWalFolder };
+    const backups = { ...NO_ARCHIVE, keys: KEYS, archive: { ...archive, position } };
+    const survivor = { get: (part: StatePart) => part === CLUSTER ? cluster : backups } as NodeMachine;
+
+    for (let attempt = 0; attempt < 3; attempt++) {
+      const { stretches, timeline } = await readReach(access, config, survivor);
+
+      // A stretch is a range of WAL without gaps.
+      assertEquals(stretches.at(-1)?.endLsn, OBJECTS * OBJECT_BYTES);
+      assertEquals(timeline, 1 + FAILOVERS.length);
+    }
+    assert(requests() <= MAX_REQUESTS, `${requests()} requests`);
+  }
+
+  await t.step("to plan a restore of the latest state", () => assertCheapPlan({ kind: "latest" }, { backupOfDay: 20 }));
+
+  const firstAndLastDaysOfWeeks = [0, 6, 7, 13, 14, 20];
+  for (const day of firstAndLastDaysOfWeeks) {
+    await t.step(
+      `to plan a restore to a time late on day ${day}`,
+      () => assertCheapPlan({ kind: "time", atMs: backupDay(day + 0.9) }, { backupOfDay: day }),
+    );
+
+    await t.step(
+      `to plan a restore of the backup named day${day}`,
+      () => assertCheapPlan({ kind: "name", name: `day${day}` }, { backupOfDay: day }),
+    );
+  }
+
+  await t.step(
+    "to find its end, knowing the newest WAL folder",
+    () => assertCheapReach({ knownWalFolder: archive.position.folder }),
+  );
+
+  await t.step("to find its end, knowing no WAL folder", () => assertCheapReach({ knownWalFolder: "" }));
+});
 
 /** Writes three weeks of WAL on three timelines, with daily backups in weekly chains. */
 async function writeLargeArchive(store: ObjectStore): Promise<WalArchive> {
@@ -48,7 +114,7 @@ async function writeLargeArchive(store: ObjectStore): Promise<WalArchive> {
     const position = writer.positionIn(archive);
     if (FAILOVERS.includes(number)) {
       const head = { timeline: position.timeline + 1, beginLsn: position.lsn, beganAtMs: backupDay(day) };
-      // Each new primary claims the archive anew.
+      // Each new primary takes over the right to write to the archive, under the next number.
       const claim = { number: archive.claim.number + 1, nonce: "" };
       archive = { ...archive, position, claim, history: [...archive.history, head] };
       writer = new WalWriter(archive);
@@ -79,7 +145,7 @@ async function writeLargeArchive(store: ObjectStore): Promise<WalArchive> {
   return { ...archive, position: writer.positionIn(archive) };
 }
 
-/** Encodes an object only when it is read, because most never are. */
+/** Signs an object as a real repository would, but only when it is read, because most never are. */
 function encodedView(plain: ObjectStore, onListing: (requests: number) => void): ObjectStore {
   const raw = createMemoryStore();
   const envelopes = new Envelopes(() => ({ keys: KEYS, encrypts: false, waivers: null }));
@@ -116,65 +182,3 @@ function countingAccess(
   };
   return { access, requests: () => requests };
 }
-
-Deno.test("a large archive is read with few listing requests", async (t) => {
-  // The steps share the archive, which is slow to write, and do not change it.
-  const plain = createMemoryStore();
-  const archive = await writeLargeArchive(storeOfArchive(plain, "a"));
-  const { local: { config, machine } } = await idleNode();
-
-  async function assertCheapPlan(to: RestoreTarget, { backupOfDay }: { backupOfDay: number }): Promise<void> {
-    const { access, requests } = countingAccess(plain, config.backup);
-
-    const { plan } = await findRestorePlan(access, KEYS, {
-      to,
-      archive: null,
-      from: null,
-      oldKeys: false,
-      unverified: false,
-    });
-
-    assertEquals(plan.backup.id, String(backupOfDay));
-    assertEquals(plan.chain.length, backupOfDay % 7 + 1, "the backups since the last full one");
-    assert(requests() <= MAX_REQUESTS, `${requests()} requests`);
-  }
-
-  /** Asks three times how far the archive reaches, as a node does that has survived the loss of its cluster. */
-  async function assertCheapReach({ knownWalFolder }: { knownWalFolder: string }): Promise<void> {
-    const { access, requests } = countingAccess(plain, config.backup);
-    const cluster = { ...machine.get(CLUSTER), systemId: archive.systemId };
-    const position = { ...archive.position, folder: knownWalFolder };
-    const backups = { ...NO_ARCHIVE, keys: KEYS, archive: { ...archive, position } };
-    const survivor = { get: (part: StatePart) => part === CLUSTER ? cluster : backups } as NodeMachine;
-
-    for (let attempt = 0; attempt < 3; attempt++) {
-      const { stretches, timeline } = await readReach(access, config, survivor);
-
-      assertEquals(stretches.at(-1)?.endLsn, OBJECTS * OBJECT_BYTES);
-      assertEquals(timeline, 3);
-    }
-    assert(requests() <= MAX_REQUESTS, `${requests()} requests`);
-  }
-
-  await t.step("to plan a restore of the latest state", () => assertCheapPlan({ kind: "latest" }, { backupOfDay: 20 }));
-
-  const firstAndLastDaysOfWeeks = [0, 6, 7, 13, 14, 20];
-  for (const day of firstAndLastDaysOfWeeks) {
-    await t.step(
-      `to plan a restore to a time late on day ${day}`,
-      () => assertCheapPlan({ kind: "time", atMs: backupDay(day + 0.9) }, { backupOfDay: day }),
-    );
-
-    await t.step(
-      `to plan a restore of the backup named day${day}`,
-      () => assertCheapPlan({ kind: "name", name: `day${day}` }, { backupOfDay: day }),
-    );
-  }
-
-  await t.step(
-    "to find its end, knowing the newest WAL folder",
-    () => assertCheapReach({ knownWalFolder: archive.position.folder }),
-  );
-
-  await t.step("to find its end, knowing no WAL folder", () => assertCheapReach({ knownWalFolder: "" }));
-});

@@ -1,8 +1,19 @@
 // Tests an archive from which objects are lost or damaged. A restore must never end early without saying so. An audit
 // compares the archive with the cluster's replicated state (`ARCHIVE`), and rewrites what it can.
 //
-// The archive "a" has the full backup 1, the incremental backup 2, and six WAL objects (`WAL_FILES`) on the timelines 2
-// and 3. `plan()` plans a restore, and `refusal()` returns the error if there is no plan.
+// The archive "a" has the full backup 1, the incremental backup 2, and six WAL objects in segments of 0x1000 bytes.
+// Day 0 is 2027-01-03. Timeline 3 forks from timeline 2 at 0/2064.
+//
+//   WAL_FILES      timeline   from     to       day
+//   first          2          0/0      0/1000   2.5   Both backups need this one.
+//   second         2          0/1000   0/2000   3
+//                  2          0/2000   0/2384   7
+//                  3          0/2000   0/3000   9
+//   secondNewest   3          0/3000   0/3032   10
+//   newest         3          0/3032   0/305A   11
+//
+// `lose()` deletes a file, and `damage()` overwrites it. `plan()` plans a restore, and `refusal()` returns the error if
+// there is no plan. `COMPLETE_RESTORE` is the plan that starts from backup 2 and ends at 0/305A on timeline 3.
 
 import { assert, assertEquals, assertMatch, assertNotEquals, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
@@ -29,7 +40,7 @@ import {
 
 const LATEST = { kind: "latest" } as const;
 /** The end of the second newest WAL object, which is from day 10. */
-const END_WITHOUT_NEWEST_WAL = 3 * SEGMENT + 50;
+const END_WITHOUT_NEWEST_WAL = 0x3032;
 
 /** Objects whose content is also in another object. */
 const REDUNDANT_FILES = {
@@ -41,7 +52,7 @@ const REDUNDANT_FILES = {
   "the copy of a manifest": "a/base/2/manifest.copy",
 };
 const HISTORY_FILE = "a/history/00000003";
-/** Objects that cannot be rebuilt from the replicated state. */
+/** Objects that cannot be rebuilt from the replicated state. A backup's data is in numbered parts, here only part 0. */
 const BACKUP_DATA_FILES = {
   "the full backup's data": "a/base/1/00000000",
   "the incremental backup's data": "a/base/2/00000000",
@@ -49,7 +60,7 @@ const BACKUP_DATA_FILES = {
 };
 
 /** Audits an archive while no node has its WAL on disk any more. */
-function audit(store: ObjectStore, state: WalArchive = ARCHIVE): ReturnType<typeof auditArchive> {
+function auditWithoutLocalWal(store: ObjectStore, state: WalArchive = ARCHIVE): ReturnType<typeof auditArchive> {
   return auditArchive(store, state, () => Promise.resolve(null), "full");
 }
 
@@ -97,6 +108,7 @@ const FATAL_LOSSES = [
   {
     name: "the current timeline's history",
     file: HISTORY_FILE,
+    // Without it, only timeline 2 can be restored, which ends on day 7.
     error: /WAL of timeline 3 .*history.00000003.*--allow-short to restore only up to 2027-01-10/,
   },
   {
@@ -130,7 +142,7 @@ Deno.test("a restore stops at missing WAL with --allow-short", () =>
   withForkedArchive(async ({ lose, plan }) => {
     await lose(WAL_FILES.second);
 
-    assertEquals(await plan(LATEST, { allowShort: true }), { ...COMPLETE_RESTORE, endLsn: SEGMENT });
+    assertEquals(await plan(LATEST, { allowShort: true }), { ...COMPLETE_RESTORE, endLsn: 0x1000 });
   }));
 
 Deno.test("a restore ends before the newest WAL object if nothing shows that it existed", () =>
@@ -151,6 +163,7 @@ Deno.test("a restore is refused if the cluster knows of WAL after the newest obj
 
 Deno.test("a restore is refused if a backup ends after the newest WAL object", () =>
   withForkedArchive(async ({ store, lose, refusal }) => {
+    // The backup of day 10 begins where the remaining WAL will end.
     const startLsn = 3 * SEGMENT;
     await addSampleBackup(store, ARCHIVE, sampleBackup(10, { timeline: 3, startLsn, endLsn: startLsn + 60 }));
 
@@ -178,7 +191,7 @@ for (const [name, file] of Object.entries({ ...REDUNDANT_FILES, "a timeline's hi
     withForkedArchive(async ({ root, store, lose }) => {
       await lose(file);
 
-      const { missing } = await audit(store);
+      const { missing } = await auditWithoutLocalWal(store);
 
       assertEquals(missing, []);
       assert(await pathExists(join(root, file)));
@@ -190,7 +203,7 @@ for (const [name, file] of Object.entries(BACKUP_DATA_FILES)) {
     withForkedArchive(async ({ root, store, lose }) => {
       await lose(file);
 
-      const { missing } = await audit(store);
+      const { missing } = await auditWithoutLocalWal(store);
 
       assertEquals(missing.length, 1);
       assert(!await pathExists(join(root, file)));
@@ -202,9 +215,10 @@ for (const [which, file] of Object.entries(WAL_FILES)) {
     withForkedArchive(async ({ root, store, lose }) => {
       await lose(file);
 
-      const { missing } = await audit(store);
+      const { missing } = await auditWithoutLocalWal(store);
 
       assertEquals(missing.map(({ kind }) => kind), ["wal"]);
+      // These are the backups from which the newest archived state can be reached.
       assertEquals(currentBackups({ ...ARCHIVE, missing }), []);
       assert(!await pathExists(join(root, file)));
     }));
@@ -212,7 +226,7 @@ for (const [which, file] of Object.entries(WAL_FILES)) {
   Deno.test(`a later audit uploads lost WAL again from a node (${which} object)`, () =>
     withForkedArchive(async ({ store, lose, plan }) => {
       await lose(file);
-      await audit(store);
+      await auditWithoutLocalWal(store);
 
       const { missing } = await auditWithLocalWal(store);
 
@@ -223,12 +237,12 @@ for (const [which, file] of Object.entries(WAL_FILES)) {
 
 Deno.test("an audit removes a backup that the cluster does not list only if it is deleted or failed", () =>
   withForkedArchive(async ({ store }) => {
-    // Backup 3 was partly deleted, backup 4 has failed, and backup 5 is complete.
+    // The cluster lists only backups 1 and 2. Backup 3 was partly deleted, 4 has failed, and 5 is complete.
     for (const day of [3, 4, 5]) await addSampleBackup(store, ARCHIVE, sampleBackup(day));
     await store.remove("base/3/00000000");
     const jobs = [{ ...sampleBackupJob("full"), id: "4", state: "failed" as const }];
 
-    await audit(store, { ...ARCHIVE, jobs });
+    await auditWithoutLocalWal(store, { ...ARCHIVE, jobs });
 
     const content = await readArchiveContent(store);
     assertEquals(content?.backups.map(({ id }) => id), ["1", "2", "5"]);
@@ -250,15 +264,15 @@ Deno.test("a former primary's audit keeps a newer backup, even if a listing is w
   withForkedArchive(async ({ store, plan }) => {
     const stateBeforeBackup2 = { ...ARCHIVE, backups: [sampleBackup(1)] };
 
-    await audit(hidingFolderOnce(store, "base/2"), stateBeforeBackup2);
+    await auditWithoutLocalWal(hidingFolderOnce(store, "base/2"), stateBeforeBackup2);
 
-    const { missing } = await audit(store);
+    const { missing } = await auditWithoutLocalWal(store);
     assertEquals(missing, []);
     assertEquals(await plan(LATEST), COMPLETE_RESTORE);
   }));
 
 /** Damages a file, and asserts that reading the whole archive finds only that. Returns the kind of the defect. */
-async function defectKindOf({ repository, damage }: ForkedArchive, file: string): Promise<string | undefined> {
+async function damageAndClassify({ repository, damage }: ForkedArchive, file: string): Promise<string | undefined> {
   await damage(file);
   const defects = await repository.archive("a").run("find_defects", { currentArchive: () => Promise.resolve(ARCHIVE) });
   assertEquals(defects.length, 1);
@@ -269,13 +283,17 @@ async function defectKindOf({ repository, damage }: ForkedArchive, file: string)
 for (const [name, file] of Object.entries(REDUNDANT_FILES)) {
   Deno.test(`damage to ${name} is reported as that of a redundant copy`, () =>
     withForkedArchive(async (archive) => {
-      assertEquals(await defectKindOf(archive, file), "copy");
+      const kind = await damageAndClassify(archive, file);
+
+      assertEquals(kind, "copy");
     }));
 }
 
 for (const file of [HISTORY_FILE, ...Object.values(BACKUP_DATA_FILES), ...Object.values(WAL_FILES)]) {
   Deno.test(`damage to ${file} is reported as a real loss`, () =>
     withForkedArchive(async (archive) => {
-      assertNotEquals(await defectKindOf(archive, file), "copy");
+      const kind = await damageAndClassify(archive, file);
+
+      assertNotEquals(kind, "copy");
     }));
 }

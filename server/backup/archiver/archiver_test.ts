@@ -28,7 +28,7 @@ function fakeContext(laterChanges: Partial<HistoryRecord>[]): ArchiverContext {
   return { member } as unknown as ArchiverContext;
 }
 
-/** Runs an archiver whose uploads are only recorded, and returns the position and time of the final one. */
+/** Runs an `Archiver` whose uploads are only recorded, and returns the position and time of that by `flush()`. */
 async function finalUploadAfter(laterChanges: Partial<HistoryRecord>[]): Promise<FlushedWal> {
   const uploads: FlushedWal[] = [];
   const { uploadDue, uploadUpTo } = UploadSession.prototype;
@@ -52,6 +52,7 @@ Deno.test("the final upload includes all WAL", async () => {
   assertEquals(upload.lsn, END_LSN);
 });
 
+// Until a successor is chosen, the old primary's WAL has every acknowledged commit.
 Deno.test("the final upload is dated when the first successor was chosen", async () => {
   const upload = await finalUploadAfter([
     { epoch: 2, lostAtMs: 3000, grantedAtMs: null },
@@ -79,6 +80,7 @@ Deno.test("the final upload has the current time while no successor has been cho
 });
 
 Deno.test("the final upload does not move the restorable time back", async () => {
+  // The node that chose the successor has a clock that is behind.
   const upload = await finalUploadAfter([{ epoch: 2, grantedAtMs: ARCHIVED_MS - 1 }]);
 
   assertEquals(upload.atMs, ARCHIVED_MS);

@@ -1,3 +1,5 @@
+// The backup service of a node, which runs each step of archiving in a background loop.
+
 import { assertEquals, assertRejects } from "@std/assert";
 import { pollUntil, systemClock } from "../../../base/mod.ts";
 import { type CommandProgress, NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
@@ -8,10 +10,34 @@ import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { ARCHIVE as ARCHIVE_PART, BackupMember } from "../member.ts";
 import { awaitFinalUpload, BackupService } from "./service.ts";
 
-/** The service's background loops, each of which has one timer while it runs. */
+/** The loops keep unarchived WAL, feed archive_command and load the repository's code. Each has one timer. */
 const LOOP_COUNT = 3;
 /** How long a node that stops waits for its last WAL to be archived. */
 const FINAL_UPLOAD_TIMEOUT_MS = 5000;
+
+Deno.test("the backup service has timers only while there is something to archive", async () => {
+  await using stack = new AsyncDisposableStack();
+  const service = await startService(stack);
+
+  service.setArchiving(true);
+  await service.assertTimers(LOOP_COUNT);
+
+  service.setArchiving(false);
+  await service.assertTimers(0);
+
+  service.setArchiving(true);
+  await service.assertTimers(LOOP_COUNT);
+});
+
+Deno.test("awaitFinalUpload() times out if the upload never ends", async () => {
+  const clock = manualClock();
+  const endlessUpload = new Promise<never>(() => {});
+  const waiting = awaitFinalUpload(endlessUpload, clock);
+
+  clock.pass(FINAL_UPLOAD_TIMEOUT_MS);
+
+  await assertRejects(() => waiting, Error, "reading and uploading the WAL took more than");
+});
 
 interface ServiceFixture {
   /** Changes the replicated state, so that there is an archive_command to run, or nothing at all to archive. */
@@ -61,27 +87,3 @@ async function startService(stack: AsyncDisposableStack): Promise<ServiceFixture
     },
   };
 }
-
-Deno.test("the backup service has timers only while there is something to archive", async () => {
-  await using stack = new AsyncDisposableStack();
-  const service = await startService(stack);
-
-  service.setArchiving(true);
-  await service.assertTimers(LOOP_COUNT);
-
-  service.setArchiving(false);
-  await service.assertTimers(0);
-
-  service.setArchiving(true);
-  await service.assertTimers(LOOP_COUNT);
-});
-
-Deno.test("awaitFinalUpload() times out if the upload never ends", async () => {
-  const clock = manualClock();
-  const endlessUpload = new Promise<never>(() => {});
-  const waiting = awaitFinalUpload(endlessUpload, clock);
-
-  clock.pass(FINAL_UPLOAD_TIMEOUT_MS);
-
-  await assertRejects(() => waiting, Error, "reading and uploading the WAL took more than");
-});
