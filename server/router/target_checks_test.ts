@@ -1,10 +1,11 @@
 /**
  * In the dry run of a switchover, each router checks that it can connect to the targets: the standbys that may be
  * promoted. Node 1 is the primary. A standalone router runs on an application's host, so its answer is not trusted.
+ * `NO_SESSIONS` is an empty answer.
  *
  * @module
  */
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { NO_TAGS } from "../../pg/cluster/mod.ts";
 import { fakeServerOf, openRouterFixture } from "../../tests/kits/server/router/router_kit.ts";
 import {
@@ -19,16 +20,19 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { NO_SESSIONS, type SessionAnswer, type TargetCheck } from "./data_path/questions.ts";
 import { listUnreachableTargets, possibleTargets, withAttributedChecks } from "./target_checks.ts";
 
+/** Compares a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** The primary's term of office. */
 const EPOCH = 1;
 /** A standalone router, as its node has authenticated it. */
 const STANDALONE = { caller: "token web", host: "10.0.1.1" };
+/** The question that a dry run, or "survey", asks each router. */
 const CHECK_NODES_2_AND_3 = { kind: "survey", targets: [2, 3] } as const;
 
 /** Returns the IDs of the targets in a cluster of a primary and one standby, node 2. */
 function targetsWith(standby = routedMember(2), report = routedStandbyReport(2, EPOCH)): number[] {
+  // `winner` is the node that became the primary.
   const state = routedState(openPhase(EPOCH), { winner: 1, epoch: EPOCH }, [routedMember(1), standby]);
   const observations = reportsByMember([1, routedPrimaryReport(1, EPOCH)], [2, report]);
   return possibleTargets(state, observations).map(({ id }) => id);
@@ -82,6 +86,7 @@ Deno.test("withAttributedChecks() returns exactly one check for each requested t
 
   const { checks } = withAttributedChecks(answer, CHECK_NODES_2_AND_3, STANDALONE);
 
+  // The router has said nothing about node 3.
   assertEquals(checks, [
     { member: 2, result: "tls", standalone: STANDALONE },
     { member: 3, result: "unknown", standalone: STANDALONE },
@@ -107,29 +112,44 @@ Deno.test("listUnreachableTargets() omits a router that has connected", () => {
 });
 
 const FAILURES = [
-  { name: "a node's router whose TLS handshake failed", nodeId: 2, answer: answerWith("tls"), reason: "tls" },
+  {
+    name: "a node's router whose TLS handshake failed",
+    nodeId: 2,
+    answer: answerWith("tls"),
+    reason: "tls",
+    says: "The router on n2 cannot connect to n2: the TLS handshake failed",
+  },
   {
     name: "a standalone router that timed out",
     nodeId: 3,
     answer: withAttributedChecks(answerWith("timeout"), CHECK_NODES_2_AND_3, STANDALONE),
     reason: "timeout",
+    says: "The standalone router at 10.0.1.1 (token web) cannot connect to n2: the connection timed out",
   },
   {
     name: "a standalone router of an older release as unknown",
     nodeId: 4,
     answer: withAttributedChecks(OLD_ANSWER, CHECK_NODES_2_AND_3, STANDALONE),
     reason: "unknown",
+    says: "Could not check whether the standalone router at 10.0.1.1 (token web) can connect to n2",
   },
-  { name: "a node of an older release as unknown", nodeId: 5, answer: OLD_ANSWER, reason: "unknown" },
+  {
+    name: "a node of an older release as unknown",
+    nodeId: 5,
+    answer: OLD_ANSWER,
+    reason: "unknown",
+    says: "Could not check whether the routers of n5 can connect to n2",
+  },
 ];
 
-for (const { name, nodeId, answer, reason } of FAILURES) {
+for (const { name, nodeId, answer, reason, says } of FAILURES) {
   Deno.test(`listUnreachableTargets() reports ${name}`, async (t) => {
     const [entry, ...others] = unreachableFrom(nodeId, answer);
 
     assertEquals(entry?.node_id, nodeId);
     assertEquals(entry?.reason, reason);
     assertEquals(others, []);
+    assertStringIncludes(entry?.text ?? "", says);
     await assertWording(t, entry?.text);
   });
 }

@@ -1,6 +1,9 @@
 /**
  * Tests how a router's pool of threads ends. Thread 0 accepts the clients, and starts thread 1 once it has enough.
  *
+ * `withPool()` starts both threads, each with idle clients. `repeatWithoutLeak()` repeats a test, and fails if that
+ * leaves files open.
+ *
  * @module
  */
 import { assertEquals, assertStringIncludes } from "@std/assert";
@@ -12,10 +15,11 @@ import { ThreadPool } from "./thread_pool.ts";
 const HOST = "127.0.0.1";
 /** Enough rounds that one leaked descriptor per round exceeds those that Deno itself keeps open. */
 const ROUNDS = 8;
+/** Any number above 0 would do. */
 const CLIENTS_OF_SECOND_THREAD = 3;
 /** A routing command that lacks its table, which makes a thread throw a TypeError about "undefined". */
 const MALFORMED_COMMAND = { kind: "table", hba: new Map() } as unknown as ThreadCommand;
-/** Only `threads` matters here. */
+/** Only `threads` and `maxConnections` matter here. */
 const SETTINGS: LoopSettings = {
   listen: { read_write: { host: HOST, port: 0 }, read_only: null },
   access: { hba: "host all all all trust", guarded: ["postgres"] },
@@ -34,6 +38,30 @@ const SETTINGS: LoopSettings = {
   passthroughName: null,
   sessionSettings: [],
 };
+
+for (const thread of [0, 1]) {
+  Deno.test(`a failure of thread ${thread} ends the whole pool with its error`, () =>
+    repeatWithoutLeak(() =>
+      withPool(async (pool, clients) => {
+        pool.sendTo(thread, MALFORMED_COMMAND);
+        const failure = await pool.ended;
+
+        assertStringIncludes(failure ?? "", "undefined");
+        await assertAllDisconnected(clients);
+      })
+    ));
+}
+
+Deno.test("stop() ends the whole pool without an error", () =>
+  repeatWithoutLeak(() =>
+    withPool(async (pool, clients) => {
+      await pool.stop();
+      const failure = await pool.ended;
+
+      assertEquals(failure, null);
+      await assertAllDisconnected(clients);
+    })
+  ));
 
 function countFiles(): number {
   return [...Deno.readDirSync("/proc/self/fd")].length;
@@ -93,27 +121,3 @@ async function assertAllDisconnected(clients: readonly Deno.TcpConn[]): Promise<
     assertEquals(await client.read(new Uint8Array(1)), null);
   }
 }
-
-for (const thread of [0, 1]) {
-  Deno.test(`a failure of thread ${thread} ends the whole pool with its error`, () =>
-    repeatWithoutLeak(() =>
-      withPool(async (pool, clients) => {
-        pool.sendTo(thread, MALFORMED_COMMAND);
-        const failure = await pool.ended;
-
-        assertStringIncludes(failure ?? "", "undefined");
-        await assertAllDisconnected(clients);
-      })
-    ));
-}
-
-Deno.test("stop() ends the whole pool without an error", () =>
-  repeatWithoutLeak(() =>
-    withPool(async (pool, clients) => {
-      await pool.stop();
-      const failure = await pool.ended;
-
-      assertEquals(failure, null);
-      await assertAllDisconnected(clients);
-    })
-  ));

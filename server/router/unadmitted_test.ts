@@ -13,11 +13,7 @@ import { StandaloneAddresses } from "./unadmitted.ts";
 const ROUTER_ADDRESS = "10.1.0.5";
 const ROUTER_TOKEN = "web";
 const POSTGRES_HOST = "db1";
-
-function admitsRouter(rules: readonly string[]): boolean {
-  const hasTls = true;
-  return admitsAnyHost(parseHba(rules.join("\n")), [ROUTER_ADDRESS], hasTls);
-}
+const HAS_TLS = true;
 
 const ADMITTING = [
   { name: "a rule for its network", rules: ["hostssl shop shop 10.1.0.0/16 scram-sha-256"] },
@@ -30,7 +26,9 @@ const ADMITTING = [
 
 for (const { name, rules } of ADMITTING) {
   Deno.test(`a router is admitted by ${name}`, () => {
-    assertEquals(admitsRouter(rules), true);
+    const hba = parseHba(rules.join("\n"));
+
+    assertEquals(admitsAnyHost(hba, [ROUTER_ADDRESS], HAS_TLS), true);
   });
 }
 
@@ -47,7 +45,9 @@ const NOT_ADMITTING = [
 
 for (const { name, rules } of NOT_ADMITTING) {
   Deno.test(`a router is not admitted by ${name}`, () => {
-    assertEquals(admitsRouter(rules), false);
+    const hba = parseHba(rules.join("\n"));
+
+    assertEquals(admitsAnyHost(hba, [ROUTER_ADDRESS], HAS_TLS), false);
   });
 }
 

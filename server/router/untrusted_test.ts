@@ -3,6 +3,7 @@
  *
  * A survey is a router's answer to the dry run of a switchover. Each line counts the sessions that cannot move to the
  * new primary for one reason, with a text for the operator. The line "movable" counts the others, and has no text.
+ * `NO_SESSIONS` is an empty answer, and `safeAnswer(answer, question, routerName)` returns the sanitized one.
  *
  * @module
  */
@@ -11,6 +12,7 @@ import { mergeSessionAnswers, NO_SESSIONS } from "./data_path/questions.ts";
 import { limitSurvey, safeAnswer } from "./untrusted.ts";
 
 const ROUTER_NAME = "10.0.0.9 (token web)";
+const TOKEN_NAME = "web";
 const SURVEY = { kind: "survey" } as const;
 
 Deno.test("safeAnswer() signs a survey line with the router's name", () => {
@@ -26,6 +28,7 @@ Deno.test("safeAnswer() replaces a reason that contains a terminal escape", () =
 
   const { survey } = safeAnswer(answer, SURVEY, ROUTER_NAME);
 
+  // Even an empty text gets the router's name.
   assertEquals(survey, [{ reason: "other", text: `, on the router at ${ROUTER_NAME}`, count: 1 }]);
 });
 
@@ -39,6 +42,7 @@ Deno.test("safeAnswer() keeps a forged line from displacing another router's cou
 
   const merged = mergeSessionAnswers([safeAnswer(forged, SURVEY, ROUTER_NAME), honest]);
 
+  // The router's name sets the first forged line apart, and the second has lost its text.
   assertEquals(merged.survey, [
     { reason: "other", text: `, on the router at ${ROUTER_NAME}`, count: 1 },
     { reason: "movable", text: "", count: 5 },
@@ -49,16 +53,16 @@ Deno.test("safeAnswer() keeps a forged line from displacing another router's cou
 const FLOOD = Array.from({ length: 5000 }, (_, index) => ({ reason: "listener", text: `line ${index}`, count: 2 }));
 
 Deno.test("limitSurvey() keeps 20 lines of one token, plus one for the rest", () => {
-  const limited = limitSurvey(FLOOD, "web");
+  const limited = limitSurvey(FLOOD, TOKEN_NAME);
 
-  assertEquals(limited.length, 21);
+  assertEquals(limited.length, 20 + 1);
 });
 
 Deno.test("limitSurvey() still counts the sessions of the lines that it drops", () => {
-  const limited = limitSurvey(FLOOD, "web");
+  const limited = limitSurvey(FLOOD, TOKEN_NAME);
 
   const sessions = limited.reduce((sum, { count }) => sum + count, 0);
-  assertEquals(sessions, 10_000);
+  assertEquals(sessions, FLOOD.length * 2);
 });
 
 // A backend is identified by its node and its PID.

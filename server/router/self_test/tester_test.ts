@@ -19,7 +19,10 @@ function writableIn(epoch: number): WaitingFacts {
   return { ...EMPTY_ROUTING_TABLE, epoch, primary: { member: 1, epoch, host: "db1", name: "db1", port: 5432 } };
 }
 
-/** A tester on a manual clock. Its tests pass at once, or time out after 3 s while `isBroken` is set. */
+/**
+ * A tester on a manual clock, which starts at 0 with a primary in epoch 1. Its self-tests are 5 s apart by default.
+ * They pass at once, or time out after 3 s while `isBroken` is set.
+ */
 class Fixture implements AsyncDisposable {
   /** The time at which each self-test has started. */
   readonly startsMs: number[] = [];
@@ -54,7 +57,7 @@ class Fixture implements AsyncDisposable {
   }
 
   /** Advances the clock to this time, in steps of 250 ms. */
-  async passUntil(untilMs: number, atEachStep = () => {}): Promise<void> {
+  async passUntil(untilMs: number, { atEachStep = () => {} } = {}): Promise<void> {
     await this.settle();
     while (this.#clock.nowMs() < untilMs) {
       atEachStep();
@@ -70,7 +73,7 @@ class Fixture implements AsyncDisposable {
 }
 
 Deno.test("a router tests itself every 5 s from its start", async () => {
-  await using fixture = new Fixture();
+  await using fixture = new Fixture({ intervalMs: 5000 });
 
   await fixture.passUntil(16_000);
 
@@ -82,28 +85,27 @@ Deno.test("failing self-tests are repeated without waiting for a long interval",
   await fixture.settle();
   fixture.isBroken = true;
 
-  // A client's failed login triggers the test at 1 s.
+  // A client's failed login triggers a test, but no sooner than 1 s after the one at 0.
   fixture.tester.onLoginFailure();
   await fixture.passUntil(15_000);
 
-  // That test times out at 4 s, and is retried at once. Further retries are 5 s apart.
+  // That test times out at 4 s, and is retried at once. Further retries start 5 s apart, whatever the interval.
   assertEquals(fixture.startsMs, [0, 1000, 4000, 9000, 14_000]);
 });
 
 Deno.test("failed client logins trigger at most one self-test a second", async () => {
   await using fixture = new Fixture();
-  const failLogin = (): void => fixture.tester.onLoginFailure();
 
-  await fixture.passUntil(3000, failLogin);
+  // Four logins fail in each second.
+  await fixture.passUntil(3000, { atEachStep: () => fixture.tester.onLoginFailure() });
 
   assertEquals(fixture.startsMs, [0, 1000, 2000, 3000]);
 });
 
 Deno.test("failed client logins do not count as failed self-tests", async () => {
   await using fixture = new Fixture();
-  const failLogin = (): void => fixture.tester.onLoginFailure();
 
-  await fixture.passUntil(3000, failLogin);
+  await fixture.passUntil(3000, { atEachStep: () => fixture.tester.onLoginFailure() });
 
   assertEquals(fixture.tester.result().state, "passing");
 });
@@ -147,8 +149,8 @@ Deno.test("stretchedIntervalMs() keeps 5 s for up to ten routers", () => {
 });
 
 Deno.test("stretchedIntervalMs() lets more routers share two tests a second", () => {
-  assertEquals(stretchedIntervalMs(40), 20_000);
-  assertEquals(stretchedIntervalMs(120), 60_000);
+  assertEquals(stretchedIntervalMs(40), 40 / 2 * 1000);
+  assertEquals(stretchedIntervalMs(120), 120 / 2 * 1000);
 });
 
 Deno.test("stretchedIntervalMs() is at most a minute", () => {

@@ -1,3 +1,9 @@
+/**
+ * A standalone router, one on an application's host, keeps a directory of the cluster's nodes. `isMajority()` says
+ * whether the nodes at some URLs are a majority of the database nodes.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { NodeDirectory } from "./node_directory.ts";
 

@@ -5,7 +5,6 @@
  * @module
  */
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { ROUTER } from "../../../tests/wording/patterns/router.ts";
 import { explainOutage, type NodeContact } from "./outage.ts";
 
 function failing(url: string, lastError: string): NodeContact {
@@ -25,7 +24,7 @@ const ONE_OF_TWO_RESPONDS = [{ url: "a", isResponding: true, lastError: null }, 
 Deno.test("explainOutage() blames the lack of a quorum if a node responds", () => {
   const { cause } = explainOutage(ONE_OF_TWO_RESPONDS);
 
-  assertMatch(cause, ROUTER.noQuorumBehindNodes);
+  assertMatch(cause, /nodes that this router reaches have no quorum/);
 });
 
 Deno.test("explainOutage() lists the unreachable nodes even if another one responds", () => {
@@ -39,6 +38,7 @@ Deno.test("explainOutage() stays short despite many long, distinct errors", () =
 
   const { cause } = explainOutage(nodes);
 
+  // It quotes at most three errors, and 200 characters of each.
   assert(cause.length < 1000, `${cause.length} characters`);
 });
 

@@ -3,6 +3,8 @@
  * tests check which one, against fake nodes. The router starts with one address (`--api`), and learns the others from
  * the member list in a response. To confirm its routes, a node must reach a quorum.
  *
+ * `startRouter(first, second)` points a router at the first of two nodes, which it follows unless the second is better.
+ *
  * @module
  */
 import { assertEquals, assertRejects } from "@std/assert";
@@ -30,7 +32,7 @@ class FakeNode {
   readonly api = `127.0.0.1:${this.port}`;
   /** The Authorization header of each request. */
   readonly tokens: (string | null)[] = [];
-  /** How recent its routes are: higher is newer. */
+  /** How recent its routes are: higher is newer. All nodes start with the same value. */
   progress = 1;
   primary: { member: number } | null = null;
   membership = memberList({ version: 0, nodes: [] });
@@ -80,43 +82,6 @@ class FakeNode {
   }
 }
 
-/** A member list. One with a higher version replaces it. */
-function memberList({ version, nodes }: { version: number; nodes: FakeNode[] }): RouterMembership {
-  return { index: version, incarnations: nodes.map(({ sender }) => sender), apis: nodes.map(({ api }) => api) };
-}
-
-/** Starts polling the node at `api`, as a standalone router does. */
-function follow(api: string, token: () => string): RemoteRoutes {
-  return new RemoteRoutes({
-    apis: [api],
-    clock: systemClock(),
-    authorities: () => [],
-    token,
-    rereadToken: () => Promise.resolve(token()),
-    report: () => null,
-    selfTest: () => UNTESTED,
-    describe: () => ({}),
-    query: () => Promise.reject(new Error("Unexpected query")),
-    onChange: () => {},
-  });
-}
-
-/** Starts a router whose `--api` names the first node of two, and waits until it has heard from the second. */
-async function startRouter(
-  first: FakeNode,
-  second: FakeNode,
-  { host = "127.0.0.1", token = (): string => "token" } = {},
-): Promise<RemoteRoutes> {
-  first.membership = second.membership = memberList({ version: 1, nodes: [first, second] });
-  const router = follow(`http://${host}:${first.port}`, token);
-  await second.untilPolled();
-  return router;
-}
-
-function assertFollows(router: RemoteRoutes, node: FakeNode): void {
-  assertEquals(router.latest?.sender, node.sender);
-}
-
 Deno.test("a router asks no other node while the followed one confirms its routes", async () => {
   await using followed = new FakeNode(1);
   await using other = new FakeNode(2);
@@ -130,6 +95,7 @@ Deno.test("a router asks no other node while the followed one confirms its route
 
 const BROKEN_CONFIRMATIONS = [
   { confirmation: "fails", electionTimeoutMs: LONG_ELECTION_TIMEOUT_MS },
+  // The election timeout decides how long the router waits before it asks the other node.
   { confirmation: "hangs", electionTimeoutMs: SHORT_ELECTION_TIMEOUT_MS },
 ] as const;
 
@@ -165,10 +131,11 @@ Deno.test("a node's confirmation does not vouch for the routes of another node",
   // A node that was left running during a restore is further ahead than the restored cluster, and has no quorum.
   await using leftover = new FakeNode(1);
   await using restored = new FakeNode(2);
-  leftover.progress = 100;
+  leftover.progress = restored.progress + 99;
   leftover.confirmation = "fails";
   await using router = await startRouter(leftover, restored);
 
+  // The router follows the newer routes of the leftover node, but only the restored node could confirm any.
   await assertRejects(() => router.confirm());
 });
 
@@ -196,10 +163,10 @@ Deno.test("a router logs each error of a node once, even if two errors alternate
   const logging = configureLogging({ level: "warning", format: "text", node: { id: 0, name: "router" }, output });
 
   failing.errors = ["No route to host", "Timed out"];
-  await until(() => failing.errorsSent > 4 || null, { what: "both errors have been repeated" });
+  await until(() => failing.errorsSent > 2 * failing.errors.length || null, { what: "both errors have been repeated" });
   await logging.dispose();
 
-  assertEquals(logging.recent().length, 2);
+  assertEquals(logging.recent().length, failing.errors.length);
 });
 
 /** What a node can say about the cluster's CA, from worst to best. */
@@ -252,10 +219,11 @@ for (const host of API_HOSTS) {
     await using router = await startRouter(removed, remaining, { host, token: () => token });
     remaining.membership = memberList({ version: 2, nodes: [remaining] });
     await remaining.untilPolled();
+    // The router knows of the removal by now, so only the remaining node may see this token.
     token = "new";
 
     await t.step("a router does not follow it, despite newer routes and an outdated member list", async () => {
-      removed.progress = 100;
+      removed.progress = remaining.progress + 99;
       remaining.membership = removed.membership;
       await remaining.untilPolled();
 
@@ -272,7 +240,45 @@ for (const host of API_HOSTS) {
 
       remaining.membership = memberList({ version: 3, nodes: [newcomer, remaining] });
 
+      // This throws if the polls do not resume.
       await newcomer.untilPolled();
     });
   });
+}
+
+/** A member list. One with a higher version replaces it. */
+function memberList({ version, nodes }: { version: number; nodes: FakeNode[] }): RouterMembership {
+  return { index: version, incarnations: nodes.map(({ sender }) => sender), apis: nodes.map(({ api }) => api) };
+}
+
+/** Starts polling the node at `api`, as a standalone router does. */
+function follow(api: string, token: () => string): RemoteRoutes {
+  return new RemoteRoutes({
+    apis: [api],
+    clock: systemClock(),
+    authorities: () => [],
+    token,
+    rereadToken: () => Promise.resolve(token()),
+    report: () => null,
+    selfTest: () => UNTESTED,
+    describe: () => ({}),
+    query: () => Promise.reject(new Error("Unexpected query")),
+    onChange: () => {},
+  });
+}
+
+/** Starts a router whose `--api` names the first node of two, and waits until it has heard from the second. */
+async function startRouter(
+  first: FakeNode,
+  second: FakeNode,
+  { host = "127.0.0.1", token = (): string => "token" } = {},
+): Promise<RemoteRoutes> {
+  first.membership = second.membership = memberList({ version: 1, nodes: [first, second] });
+  const router = follow(`http://${host}:${first.port}`, token);
+  await second.untilPolled();
+  return router;
+}
+
+function assertFollows(router: RemoteRoutes, node: FakeNode): void {
+  assertEquals(router.latest?.sender, node.sender);
 }

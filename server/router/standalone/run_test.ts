@@ -1,6 +1,6 @@
 /**
  * A standalone router runs on an application's host, and polls the nodes' API for its routes. These tests start one
- * during an outage of a fake node, and check the error that its clients get.
+ * during an outage of a fake node, and check the error that its clients get. `ROUTER` has patterns for its messages.
  *
  * @module
  */
@@ -23,6 +23,7 @@ const HOST = "127.0.0.1";
 const RESPONSE_DELAY_MS = 5;
 /** How long a client waits for a primary before it gets the error. */
 const WAIT_TIMEOUT_MS = 100;
+/** The SQLSTATE of a server that is not ready. */
 const CANNOT_CONNECT_NOW = "57P03";
 const PLAINTEXT = {};
 
@@ -40,7 +41,29 @@ interface NodeFault {
 
 type Ca = ReturnType<typeof generateCa>;
 
-/** The routes of a cluster that has a primary. No client gets that far. */
+const OUTAGES: readonly { name: string; fault: NodeFault; cause: RegExp }[] = [
+  { name: "no node is reachable", fault: { isDown: true }, cause: ROUTER.noNodeResponds },
+  { name: "the nodes have another CA", fault: { isFromOtherCa: true }, cause: ROUTER.unknownCa },
+  { name: "its token was revoked", fault: { status: 401 }, cause: ROUTER.tokenRefused },
+  { name: "the nodes have no quorum", fault: { hasQuorum: false }, cause: ROUTER.noQuorumBehindNodes },
+  { name: "the node cannot read its CA", fault: { authority: "" }, cause: /has no usable CA/ },
+];
+
+for (const { name, fault, cause } of OUTAGES) {
+  Deno.test(`a newly started router tells clients, with or without TLS, that ${name}`, async () => {
+    await using stack = new AsyncDisposableStack();
+    const port = await startRouter(stack, fault);
+
+    await untilPlaintextClientIsTold(port, cause);
+    const tlsError = await loginError(port, OVER_TLS);
+
+    assertMatch(tlsError.message, cause);
+    assertStringIncludes(tlsError.message, ROUTER.noPrimary);
+    assertEquals(Reflect.get(tlsError, "code"), CANNOT_CONNECT_NOW);
+  });
+}
+
+/** The routes of a cluster that has a primary. No client gets that far, so only `authority` matters. */
 function routesWith(authority: string): SentRoutes {
   const primary = { member: 1, epoch: 1, host: HOST, name: HOST, port: 1 };
   return {
@@ -122,26 +145,4 @@ async function untilPlaintextClientIsTold(port: number, cause: RegExp): Promise<
     assertMatch(message, cause);
     return true;
   }, { what: "the router has detected the outage" });
-}
-
-const OUTAGES: readonly { name: string; fault: NodeFault; cause: RegExp }[] = [
-  { name: "no node is reachable", fault: { isDown: true }, cause: ROUTER.noNodeResponds },
-  { name: "the nodes have another CA", fault: { isFromOtherCa: true }, cause: ROUTER.unknownCa },
-  { name: "its token was revoked", fault: { status: 401 }, cause: ROUTER.tokenRefused },
-  { name: "the nodes have no quorum", fault: { hasQuorum: false }, cause: ROUTER.noQuorumBehindNodes },
-  { name: "the node cannot read its CA", fault: { authority: "" }, cause: /has no usable CA/ },
-];
-
-for (const { name, fault, cause } of OUTAGES) {
-  Deno.test(`a newly started router tells clients, with or without TLS, that ${name}`, async () => {
-    await using stack = new AsyncDisposableStack();
-    const port = await startRouter(stack, fault);
-
-    await untilPlaintextClientIsTold(port, cause);
-    const tlsError = await loginError(port, OVER_TLS);
-
-    assertMatch(tlsError.message, cause);
-    assertStringIncludes(tlsError.message, ROUTER.noPrimary);
-    assertEquals(Reflect.get(tlsError, "code"), CANNOT_CONNECT_NOW);
-  });
 }
