@@ -2,6 +2,8 @@
  * Tests the bridge: the Unix socket through which pgraft's SQL functions call the node. It speaks PostgreSQL's wire
  * protocol, and the tests act as the client. The node is not bootstrapped, so it answers reads but fails writes.
  *
+ * `withBridge()` starts a bridge, and `call()` logs in to it, calls one SQL function and returns the raw response.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
@@ -20,6 +22,7 @@ const POSTGRES_PORT = 5432;
 const SOCKET_NAME = ".s.PGSQL.7434";
 const PROTOCOL_3_0 = "\0\x03\0\0";
 const READY_FOR_QUERY = "Z\0\0\0\x05I";
+// SQLSTATEs. The first is pgraft's own.
 const NOT_BOOTSTRAPPED = "RF002";
 const UNDEFINED_FUNCTION = "42883";
 
@@ -27,79 +30,6 @@ interface TestBridge {
   readonly path: string;
   /** What the bridge has written to the audit log. */
   readonly audited: readonly AuditedCall[];
-}
-
-/** Runs a bridge in a temporary directory. */
-async function withBridge(run: (bridge: TestBridge) => Promise<void>, context?: BridgeContext): Promise<void> {
-  const audited: AuditedCall[] = [];
-  const audit: AuditLog = { isEnabled: () => true, record: (call) => audited.push(call) };
-  const services = { context: context ?? await contextBeforeBootstrap(), audit, traces: () => false };
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-bridge-" });
-  const scope = new Scope();
-  await startBridge({ directory, port: POSTGRES_PORT }, services, scope);
-  try {
-    await run({ path: `${directory}/${SOCKET_NAME}`, audited });
-  } finally {
-    await scope.close();
-    await Deno.remove(directory, { recursive: true });
-  }
-}
-
-/** One byte for each character. */
-function bytesOf(text: string): Uint8Array {
-  return Uint8Array.from(text, (character) => character.charCodeAt(0));
-}
-
-/** A protocol message: its type ("" for the startup message), its length and its body. */
-function encodeMessage(type: string, body: string): Uint8Array {
-  const bytes = bytesOf(`${type}\0\0\0\0${body}`);
-  new DataView(bytes.buffer).setUint32(type.length, body.length + 4);
-  return bytes;
-}
-
-/** A call travels as JSON in hex. */
-function encodeCall(operation: string, values: readonly string[] = []): string {
-  return new TextEncoder().encode(JSON.stringify({ operation, arguments: values })).toHex();
-}
-
-/** Reads up to the next ReadyForQuery message, and returns all bytes as text. */
-async function untilReady(conn: Deno.Conn): Promise<string> {
-  let received = "";
-  while (!received.endsWith(READY_FOR_QUERY)) {
-    const bytes = new Uint8Array(4096);
-    const read = await conn.read(bytes);
-    if (read === null) throw new Error(`It hung up after ${received}`);
-    received += String.fromCharCode(...bytes.subarray(0, read));
-  }
-  return received;
-}
-
-/** Reads until the bridge closes or resets the connection. */
-async function untilDisconnected(conn: Deno.Conn): Promise<void> {
-  const buffer = new Uint8Array(1024);
-  while (await conn.read(buffer).catch(() => null) !== null) { /* Its error message does not matter. */ }
-}
-
-interface CallOptions {
-  readonly values?: readonly string[];
-  /** The `options` parameter of the startup message. */
-  readonly startupOptions?: string;
-}
-
-/** Logs in and sends a call, without reading its result. */
-async function sendCall(path: string, operation: string, options: CallOptions = {}): Promise<Deno.Conn> {
-  const { values = [], startupOptions = "" } = options;
-  const conn = await Deno.connect({ transport: "unix", path });
-  await conn.write(encodeMessage("", `${PROTOCOL_3_0}user\0pgraft\0options\0${startupOptions}\0\0`));
-  await untilReady(conn);
-  await conn.write(encodeMessage("Q", `CALL ${encodeCall(operation, values)}\0`));
-  return conn;
-}
-
-/** Makes a call on a new connection, and returns the raw response. */
-async function call(path: string, operation: string, options?: CallOptions): Promise<string> {
-  using conn = await sendCall(path, operation, options);
-  return await untilReady(conn);
 }
 
 Deno.test("the bridge audits a write, with its arguments by name", () =>
@@ -133,6 +63,7 @@ Deno.test("only its owner may use the bridge's socket", () =>
     assertEquals((mode ?? 0) & 0o777, 0o600);
   }));
 
+// A startup message begins with four bytes for its length, and four for the protocol's version.
 const PROTOCOL_VIOLATIONS = {
   "an HTTP request": "GET / HTTP/1.1\r\n\r\n",
   "a startup message that is too short": "\0\0\0\x04",
@@ -147,6 +78,7 @@ for (const [name, greeting] of Object.entries(PROTOCOL_VIOLATIONS)) {
 
       await conn.write(bytesOf(greeting));
 
+      // This would never return if the bridge kept the connection open.
       await untilDisconnected(conn);
     }));
 }
@@ -155,7 +87,7 @@ Deno.test("the bridge ignores a call in the startup options, which any role can 
   withBridge(async ({ path, audited }) => {
     const response = await call(path, "pgraft_get_leader", { startupOptions: encodeCall("pgraft_kv_reset") });
 
-    // The DataRow (D) has the result of pgraft_get_leader, and the reset would have been audited.
+    // The DataRow (D) has the result of pgraft_get_leader, 0 for no leader. The reset would have been audited.
     assertMatch(response, /D.*\{"value":0\}/s);
     assertEquals(audited, []);
   }));
@@ -210,3 +142,76 @@ Deno.test("the bridge withdraws a pending proposal when its client disconnects",
     assertEquals(isWanted(), false);
   }, node.context);
 });
+
+/** Runs a bridge in a temporary directory. */
+async function withBridge(run: (bridge: TestBridge) => Promise<void>, context?: BridgeContext): Promise<void> {
+  const audited: AuditedCall[] = [];
+  const audit: AuditLog = { isEnabled: () => true, record: (call) => audited.push(call) };
+  const services = { context: context ?? await contextBeforeBootstrap(), audit, traces: () => false };
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-bridge-" });
+  const scope = new Scope();
+  await startBridge({ directory, port: POSTGRES_PORT }, services, scope);
+  try {
+    await run({ path: `${directory}/${SOCKET_NAME}`, audited });
+  } finally {
+    await scope.close();
+    await Deno.remove(directory, { recursive: true });
+  }
+}
+
+/** One byte for each character. */
+function bytesOf(text: string): Uint8Array {
+  return Uint8Array.from(text, (character) => character.charCodeAt(0));
+}
+
+/** A protocol message: its type ("" for the startup message), its length and its body. */
+function encodeMessage(type: string, body: string): Uint8Array {
+  const bytes = bytesOf(`${type}\0\0\0\0${body}`);
+  new DataView(bytes.buffer).setUint32(type.length, bytes.length - type.length);
+  return bytes;
+}
+
+/** A call travels as JSON in hex. */
+function encodeCall(operation: string, values: readonly string[] = []): string {
+  return new TextEncoder().encode(JSON.stringify({ operation, arguments: values })).toHex();
+}
+
+/** Reads up to the next ReadyForQuery message, and returns all bytes as text. */
+async function untilReady(conn: Deno.Conn): Promise<string> {
+  let received = "";
+  while (!received.endsWith(READY_FOR_QUERY)) {
+    const bytes = new Uint8Array(4096);
+    const read = await conn.read(bytes);
+    if (read === null) throw new Error(`It hung up after ${received}`);
+    received += String.fromCharCode(...bytes.subarray(0, read));
+  }
+  return received;
+}
+
+/** Reads until the bridge closes or resets the connection. */
+async function untilDisconnected(conn: Deno.Conn): Promise<void> {
+  const buffer = new Uint8Array(1024);
+  while (await conn.read(buffer).catch(() => null) !== null) { /* Its error message does not matter. */ }
+}
+
+interface CallOptions {
+  readonly values?: readonly string[];
+  /** The `options` parameter of the startup message. */
+  readonly startupOptions?: string;
+}
+
+/** Logs in and sends a call, without reading its result. */
+async function sendCall(path: string, operation: string, options: CallOptions = {}): Promise<Deno.Conn> {
+  const { values = [], startupOptions = "" } = options;
+  const conn = await Deno.connect({ transport: "unix", path });
+  await conn.write(encodeMessage("", `${PROTOCOL_3_0}user\0pgraft\0options\0${startupOptions}\0\0`));
+  await untilReady(conn);
+  await conn.write(encodeMessage("Q", `CALL ${encodeCall(operation, values)}\0`));
+  return conn;
+}
+
+/** Makes a call on a new connection, and returns the raw response. */
+async function call(path: string, operation: string, options?: CallOptions): Promise<string> {
+  using conn = await sendCall(path, operation, options);
+  return await untilReady(conn);
+}

@@ -1,3 +1,8 @@
+/**
+ * `copiesWithClient()` says whether a query has a COPY statement that exchanges its data with the client.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { copiesWithClient } from "./lexer.ts";
 

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertStringIncludes } from "@std/assert";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 
@@ -15,5 +15,6 @@ Deno.test("POST /v1/functions returns 409 on a witness, which has no PostgreSQL"
     const response = await ask("POST", "/v1/functions", {});
 
     assertEquals(response.status, 409);
+    assertStringIncludes(String(response.body.detail), "does not manage a PostgreSQL server");
     await assertWording(t, String(response.body.detail));
   }));

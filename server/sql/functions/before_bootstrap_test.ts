@@ -13,6 +13,7 @@ import { BRIDGE_OPERATIONS } from "./execute.ts";
 import type { BridgeArgument } from "./call.ts";
 import { toSqlError } from "./errors.ts";
 
+// SQLSTATEs. The first is pgraft's own.
 const NOT_BOOTSTRAPPED = "RF002";
 const OBJECT_NOT_IN_PREREQUISITE_STATE = "55000";
 
@@ -83,7 +84,7 @@ const SQL_OBJECTS: readonly SqlObject[] = [
   ...SQL_VIEWS.map(({ name, operation }) => ({ title: `the view ${name}`, name, operation, args: [] })),
 ];
 
-/** A value that passes validation. Some texts must be addresses. */
+/** An arbitrary value that passes validation. Some texts must be addresses. */
 function sampleArgument({ type }: SqlField): BridgeArgument {
   if (type === "text") return "127.0.0.1:1";
   return type === "boolean" ? false : 9;
@@ -97,7 +98,8 @@ async function callBeforeBootstrap({ operation, args }: SqlObject): Promise<unkn
 /** Expects the call to fail, and returns its SQLSTATE. */
 async function sqlStateOf(object: SqlObject): Promise<string> {
   const error = await assertRejects(() => callBeforeBootstrap(object));
-  return toSqlError(error, false).sqlState;
+  const isMutating = false;
+  return toSqlError(error, isMutating).sqlState;
 }
 
 for (const object of SQL_OBJECTS) {
@@ -118,6 +120,7 @@ for (const object of SQL_OBJECTS) {
     });
   } else if (name === "pgraft_init" && args.length > 0) {
     Deno.test(`${title} rejects arguments that do not describe this node`, async () => {
+      // The sample arguments describe a node with the ID 9.
       assertEquals(await sqlStateOf(object), OBJECT_NOT_IN_PREREQUISITE_STATE);
     });
   } else {

@@ -1,3 +1,8 @@
+/**
+ * `HealthMonitor` checks a node's health once in each interval, while the node's stage is "running".
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import type { Health } from "../../health/service/health.ts";
@@ -50,7 +55,7 @@ Deno.test("HealthMonitor first checks a node that has run for a whole interval",
   await using node = new MonitoredNode("joining");
   await node.passInterval();
 
-  // The second interval has already begun.
+  // The second interval has already begun, so the third is the first whole one.
   node.stage = "running";
   await node.passInterval();
   assertEquals(node.checks, 0);

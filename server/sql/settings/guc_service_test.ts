@@ -1,11 +1,13 @@
 /**
  * Tests the service that syncs the pgraft.* parameters in PostgreSQL's configuration files with the cluster's settings.
  * When a reload shows a changed line, the service proposes it to the cluster under the setting's own name: for example,
- * pgraft.batch_size is raft.batch_size there. PostgreSQL and Raft are fakes.
+ * pgraft.batch_size is raft.batch_size there, and pgraft.trace_enabled is bridge.trace.
+ *
+ * `startFixture()` starts the service on a standby. PostgreSQL and Raft are fakes.
  *
  * @module
  */
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
@@ -17,7 +19,11 @@ import type { LocalPostgres } from "../../postgres/local_postgres.ts";
 import { COPIED_AT_QUERY } from "./file_settings.ts";
 import { GucService } from "./guc_service.ts";
 
+/** Compares a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
+
+/** The reason that the fake cluster gives when it rejects a proposal. */
+const REJECTION = "Not in this mode";
 
 /** Values by the cluster's names for them. Null unsets one. */
 type SettingTexts = Record<string, string | null>;
@@ -53,86 +59,6 @@ interface Fixture extends Fakes, AsyncDisposable {
   row(name: string): SettingRow;
 }
 
-/** The parts of the local PostgreSQL that the service uses. */
-function fakePostgres(fakes: Fakes): LocalPostgres {
-  const query = (sql: string): Promise<unknown[]> => {
-    if (sql === COPIED_AT_QUERY) return Promise.resolve([{ modification: fakes.copiedAt }]);
-    return Promise.resolve([...fakes.files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting })));
-  };
-  const setPlaceholders = (values: Map<string, string>): boolean => {
-    fakes.written = new Map(values);
-    return true;
-  };
-  return { instance: { query, files: { parameters: { setPlaceholders } } } } as unknown as LocalPostgres;
-}
-
-/** The replicated state of a cluster whose primary is this node (1) or another (2). */
-function fakeClusterState({ isPrimary }: Fakes): unknown {
-  const grants = [{ epoch: 1, winner: { id: isPrimary ? 1 : 2 } }];
-  return { mode: "quorum", configs: [], phase: { kind: "open", epoch: 1 }, grants };
-}
-
-/** Starts the service on a standby, and lets it read the lines that the files have at the start. */
-async function startFixture(initialLines: Record<string, string> = {}): Promise<Fixture> {
-  const files = new Map(Object.entries(initialLines));
-  const fakes: Fakes = {
-    files,
-    proposed: [],
-    written: new Map(),
-    copiedAt: null,
-    isPrimary: false,
-    rejectedSetting: null,
-  };
-  const clock = manualClock();
-  const { local: node } = await idleNode();
-  node.lifecycle.enter("running");
-  Object.assign(node, {
-    clock,
-    raft: { status: () => ({ members: [] }) },
-    state: (part: StatePart) => part === CLUSTER ? fakeClusterState(fakes) : node.machine.get(part),
-  });
-
-  function commit(change: SettingTexts): void {
-    const all = Object.entries({ ...node.settings.shared, ...change });
-    const shared = Object.fromEntries(all.flatMap(([name, text]) => text === null ? [] : [[name, text]]));
-    node.settings.readShared = () => shared;
-    service.onClusterChange();
-  }
-  function propose(change: SettingTexts): Promise<void> {
-    if (fakes.rejectedSetting && fakes.rejectedSetting in change) return Promise.reject(new Error("Not in this mode"));
-    fakes.proposed.push(change);
-    commit(change);
-    return Promise.resolve();
-  }
-  /** Fires the service's timer, and lets the promises of the fakes resolve. */
-  async function settle(): Promise<void> {
-    clock.pass(1000);
-    for (let turn = 0; turn < 20; turn++) await Promise.resolve();
-  }
-
-  const service: GucService = new GucService(Ha.create(node, fakePostgres(fakes)), propose);
-  const fixture: Fixture = Object.assign(fakes, {
-    service,
-    commitElsewhere(change: SettingTexts): Promise<void> {
-      commit(change);
-      return settle();
-    },
-    reload(): Promise<void> {
-      service.takeReloadRequest();
-      service.configurationLoaded();
-      return settle();
-    },
-    row(name: string): SettingRow {
-      const { setting, state, reason } = present(service.rows().find((row) => row.name === `pgraft.${name}`), name);
-      return { setting, state, reason };
-    },
-    [Symbol.asyncDispose]: () => node.scope.close(),
-  });
-  await service.writeDefaults();
-  await fixture.reload();
-  return fixture;
-}
-
 Deno.test("a new line is proposed to the cluster", async () => {
   await using fixture = await startFixture();
 
@@ -152,7 +78,7 @@ Deno.test("removing a line unsets its value in the cluster", async () => {
   await fixture.reload();
 
   assertEquals(fixture.proposed, [{ "bridge.trace": "on" }, { "bridge.trace": null }]);
-  assertEquals(fixture.row("trace_enabled").setting, "off");
+  assertEquals(fixture.row("trace_enabled").setting, "off", "the default");
 });
 
 Deno.test("a new line is proposed even if this node already uses its value", async () => {
@@ -199,6 +125,7 @@ Deno.test("an invalid value is refused with the allowed range", async (t) => {
   const { setting, state, reason } = fixture.row("batch_size");
   assertEquals(state, "refused");
   assertEquals(setting, "4096", "the default stays");
+  assertStringIncludes(reason ?? "", "an integer from 1 to 10000");
   await assertWording(t, present(reason, "the message"));
 });
 
@@ -221,7 +148,7 @@ Deno.test("Raft's timeouts, which depend on each other, are applied in one propo
   await fixture.reload();
 
   assertEquals(fixture.proposed, [{ "raft.heartbeat_interval": "200", "raft.election_timeout": "2s" }]);
-  assertEquals(fixture.row("election_timeout").setting, "2000");
+  assertEquals(fixture.row("election_timeout").setting, "2000", "SQL shows milliseconds");
   assertEquals(fixture.row("heartbeat_interval").state, "applied");
 });
 
@@ -244,6 +171,7 @@ Deno.test("a timeout that was in the files before the start is overridden by the
 
   assertEquals(fixture.proposed, []);
   assertEquals(setting, "250", "the cluster's default");
+  assertStringIncludes(reason ?? "", "is overridden by the cluster value 250");
   await assertWording(t, present(reason, "the message"));
 });
 
@@ -254,7 +182,7 @@ Deno.test("a timeout that the cluster rejects shows the cluster's reason", async
   fixture.files.set("heartbeat_interval", "200");
   await fixture.reload();
 
-  assertMatch(fixture.row("heartbeat_interval").reason ?? "", /Not in this mode/);
+  assertStringIncludes(fixture.row("heartbeat_interval").reason ?? "", REJECTION);
 });
 
 Deno.test("a timeout that the cluster rejects does not block other values of the same reload", async () => {
@@ -316,7 +244,9 @@ Deno.test("a new node_id is refused, because it needs a restart", async (t) => {
   fixture.files.set("node_id", "9");
   await fixture.reload();
 
-  await assertWording(t, present(fixture.row("node_id").reason, "the message"));
+  const reason = present(fixture.row("node_id").reason, "the message");
+  assertStringIncludes(reason, "changing it requires a restart");
+  await assertWording(t, reason);
 });
 
 Deno.test("a new cluster_size is refused with a pointer to pgraft_add_node()", async () => {
@@ -334,5 +264,88 @@ Deno.test("a new worker_interval is refused, because there is no background work
   fixture.files.set("worker_interval", "9");
   await fixture.reload();
 
-  await assertWording(t, present(fixture.row("worker_interval").reason, "the message"));
+  const reason = present(fixture.row("worker_interval").reason, "the message");
+  assertStringIncludes(reason, "does not run as a PostgreSQL library or background worker");
+  await assertWording(t, reason);
 });
+
+/** The parts of the local PostgreSQL that the service uses. */
+function fakePostgres(fakes: Fakes): LocalPostgres {
+  const query = (sql: string): Promise<unknown[]> => {
+    if (sql === COPIED_AT_QUERY) return Promise.resolve([{ modification: fakes.copiedAt }]);
+    return Promise.resolve([...fakes.files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting })));
+  };
+  const setPlaceholders = (values: Map<string, string>): boolean => {
+    fakes.written = new Map(values);
+    return true;
+  };
+  return { instance: { query, files: { parameters: { setPlaceholders } } } } as unknown as LocalPostgres;
+}
+
+/** The replicated state of a cluster whose primary is this node (1) or another (2). */
+function fakeClusterState({ isPrimary }: Fakes): unknown {
+  // An epoch is one primary's term of office, and `winner` is that primary.
+  const grants = [{ epoch: 1, winner: { id: isPrimary ? 1 : 2 } }];
+  return { mode: "quorum", configs: [], phase: { kind: "open", epoch: 1 }, grants };
+}
+
+/** Starts the service on a standby, and lets it read the lines that the files have at the start. */
+async function startFixture(initialLines: Record<string, string> = {}): Promise<Fixture> {
+  const files = new Map(Object.entries(initialLines));
+  const fakes: Fakes = {
+    files,
+    proposed: [],
+    written: new Map(),
+    copiedAt: null,
+    isPrimary: false,
+    rejectedSetting: null,
+  };
+  const clock = manualClock();
+  const { local: node } = await idleNode();
+  node.lifecycle.enter("running");
+  Object.assign(node, {
+    clock,
+    raft: { status: () => ({ members: [] }) },
+    state: (part: StatePart) => part === CLUSTER ? fakeClusterState(fakes) : node.machine.get(part),
+  });
+
+  function commit(change: SettingTexts): void {
+    const all = Object.entries({ ...node.settings.shared, ...change });
+    const shared = Object.fromEntries(all.flatMap(([name, text]) => text === null ? [] : [[name, text]]));
+    node.settings.readShared = () => shared;
+    service.onClusterChange();
+  }
+  function propose(change: SettingTexts): Promise<void> {
+    if (fakes.rejectedSetting && fakes.rejectedSetting in change) return Promise.reject(new Error(REJECTION));
+    fakes.proposed.push(change);
+    commit(change);
+    return Promise.resolve();
+  }
+  /** Fires the service's timer, and lets the promises of the fakes resolve. Both numbers are merely large enough. */
+  async function settle(): Promise<void> {
+    clock.pass(1000);
+    for (let turn = 0; turn < 20; turn++) await Promise.resolve();
+  }
+
+  const service: GucService = new GucService(Ha.create(node, fakePostgres(fakes)), propose);
+  const fixture: Fixture = Object.assign(fakes, {
+    service,
+    commitElsewhere(change: SettingTexts): Promise<void> {
+      commit(change);
+      return settle();
+    },
+    reload(): Promise<void> {
+      service.takeReloadRequest();
+      service.configurationLoaded();
+      return settle();
+    },
+    row(name: string): SettingRow {
+      const { setting, state, reason } = present(service.rows().find((row) => row.name === `pgraft.${name}`), name);
+      return { setting, state, reason };
+    },
+    [Symbol.asyncDispose]: () => node.scope.close(),
+  });
+  await service.writeDefaults();
+  await fixture.reload();
+  return fixture;
+}

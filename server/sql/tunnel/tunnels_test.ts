@@ -13,6 +13,7 @@ import type { TunnelFrames } from "./frames.ts";
 import { SqlTunnels } from "./tunnels.ts";
 
 const PORT = 5432;
+/** A SQLSTATE. */
 const CONNECTION_FAILURE = "08006";
 
 interface Tunnel {
@@ -69,6 +70,7 @@ Deno.test("a tunnel reports connection_failure if the server is down", async () 
   await using scope = new Scope();
   const tunnel = await openTunnel(scope);
 
+  // Nothing listens on node 2, since startServer() was not called.
   using client = await tunnel.connect();
   const response = new TextDecoder().decode(await readToEnd(client));
 
@@ -96,7 +98,7 @@ Deno.test("a tunnel carries a response of several frames to the client intact", 
   using listener = tunnel.startServer();
   using client = await tunnel.connect();
   using server = await listener.accept();
-  // The period is a prime, so that swapped frames would show.
+  // A frame has less than 64 KB. The pattern's period is a prime, so that swapped frames would show.
   const response = Uint8Array.from({ length: 200_000 }, (_, index) => index % 251);
 
   const received = readToEnd(client);
