@@ -4,6 +4,7 @@
  * In `openState()`, node 1 is the primary, and nodes 2 and 3 are its standbys. In `sealingState()`, a failover has
  * begun: each node must seal, that is, stop receiving WAL and report its final position. `alive(report)` is a node
  * whose pgraft process responds with that report, and `report(id)` is that of a streaming standby.
+ * `unheard(how, ms)` is a node whose process has been "gone" (refusing connections) or "silent" for that long.
  *
  * @module
  */
@@ -24,7 +25,7 @@ import { explainMembers } from "./failover.ts";
 
 const HEALTHY = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)) };
 const FAILOVER_TIMEOUT_MS = 5000;
-/** Identifies a data directory other than the one that node 3 reports, which is 30. */
+/** An incarnation identifies a data directory. Node 3 reports that it has number 30. */
 const OTHER_INCARNATION = 31;
 
 /** The code of each node's explanation, by the node's ID. */
@@ -45,6 +46,7 @@ Deno.test("explainMembers() gives the roles in a healthy cluster", () => {
 Deno.test("explainMembers() calls standbys unreachable if nothing was heard from them", () => {
   const codes = codesOf(openState(), {});
 
+  // The replicated state names the primary, whether or not it has been heard from.
   assertEquals(codes, { 1: "primary", 2: "node_unreachable", 3: "node_unreachable" });
 });
 
@@ -89,7 +91,7 @@ Deno.test("during a failover, the candidate is the sealed node with the most WAL
   assertEquals(codes, { 1: "no_final_wal_position", 2: "behind", 3: "candidate" });
 });
 
-/** An epoch counts the changes of primary. */
+/** A position in the WAL, and how an explanation shows it. An epoch counts the changes of primary. */
 const POSITION = { epoch: 1, lsn: 0x3000100 };
 const SHOWN_POSITION = "LSN 0/3000100 (primary change 1)";
 

@@ -7,6 +7,9 @@
  * is that of a streaming standby at LSN 100. A report's `connectedMs` says how long ago the node last connected to each
  * other node's PostgreSQL, and `unreachable` lists the standbys to which it cannot. `failover_timeout` is 5 s.
  *
+ * Rule R51 in docs/internals/rules.md: new connections to the primary are checked for the status, but never decide a
+ * failover.
+ *
  * @module
  */
 import { assertEquals } from "@std/assert";
@@ -37,8 +40,8 @@ function decisionOn(seen: Seen): ReturnType<typeof decide>["command"] {
   return decide(openState(), policyInput(seen)).command;
 }
 
-/** A standby that claims to stream, and last received something `silentMs` ago. */
-function standbyOf(id: number, { upstream = 1, silentMs = 5000 } = {}): Observation {
+/** A standby that claims to stream from `upstream`, and last received something `silentMs` ago. */
+function standby(id: number, { upstream, silentMs }: { upstream: number; silentMs: number }): Observation {
   const following = { epoch: 1, upstream, streaming: true, silentMs, refused: false, unreachedMs: 0 };
   return alive(report(id, { following }));
 }
@@ -48,30 +51,32 @@ function primaryAloneFor(ms: number): Observation {
   return alive(primaryReport({ standbys: [], absent: [{ id: 2, ms }, { id: 3, ms }] }));
 }
 
+// Each case asks why node 3 does not confirm WAL. A gap counts from 1 s on, or from 5 s on behind another standby. Both
+// standbys are at LSN 100, unless a case says otherwise.
 const UNCONFIRMED_STANDBYS = [
   {
     name: "has stalled if neither it nor the primary has heard from the other for 5 s",
-    seen: { 1: primaryAloneFor(5000), 3: standbyOf(3) },
+    seen: { 1: primaryAloneFor(5000), 3: standby(3, { upstream: 1, silentMs: 5000 }) },
     expected: "stalled",
   },
   {
     name: "is catching up if it receives WAL, but confirms none",
-    seen: { 1: primaryAloneFor(5000), 3: standbyOf(3, { silentMs: 20 }) },
+    seen: { 1: primaryAloneFor(5000), 3: standby(3, { upstream: 1, silentMs: 20 }) },
     expected: "catches_up",
   },
   {
     name: "is not flagged if the primary has missed it only for a moment",
-    seen: { 1: primaryAloneFor(100), 3: standbyOf(3) },
+    seen: { 1: primaryAloneFor(100), 3: standby(3, { upstream: 1, silentMs: 5000 }) },
     expected: null,
   },
   {
     name: "is not flagged without a current report of the primary",
-    seen: { 1: JUST_EXITED, 3: standbyOf(3) },
+    seen: { 1: JUST_EXITED, 3: standby(3, { upstream: 1, silentMs: 5000 }) },
     expected: null,
   },
   {
     name: "is not flagged if it streams from another standby, and has all its WAL",
-    seen: { 1: primaryAloneFor(5000), 3: standbyOf(3, { upstream: 2 }) },
+    seen: { 1: primaryAloneFor(5000), 3: standby(3, { upstream: 2, silentMs: 5000 }) },
     expected: null,
   },
   {
@@ -79,7 +84,7 @@ const UNCONFIRMED_STANDBYS = [
     seen: {
       1: primaryAloneFor(5000),
       2: alive(report(2, { position: { epoch: 1, lsn: 200 } })),
-      3: standbyOf(3, { upstream: 2 }),
+      3: standby(3, { upstream: 2, silentMs: 5000 }),
     },
     expected: "stalled",
   },
@@ -87,7 +92,7 @@ const UNCONFIRMED_STANDBYS = [
 
 for (const { name, seen, expected } of UNCONFIRMED_STANDBYS) {
   Deno.test(`a standby that claims to stream ${name}`, () => {
-    const { observations } = policyInput({ 2: standbyOf(2), ...seen });
+    const { observations } = policyInput({ 2: standby(2, { upstream: 1, silentMs: 5000 }), ...seen });
 
     const reason = whyUnconfirmed(observations, 3);
 
@@ -134,21 +139,23 @@ for (const [name, primary] of Object.entries(FAILING_PRIMARIES)) {
   });
 }
 
-Deno.test("failing new connections to the primary cause no failover (R51)", () => {
+Deno.test("failing new connections to the primary cause no failover", () => {
   const decision = decisionOn({ ...HEALTHY, ...bothStandbys(CANNOT_CONNECT) });
 
   assertEquals(decision?.type, undefined);
 });
 
-Deno.test("successful new connections to the primary do not prevent a failover (R51)", () => {
-  // The default report has a recent connection to the primary.
+Deno.test("successful new connections to the primary do not prevent a failover", () => {
+  // The default report has a recent connection to the primary. 6 s exceed `failover_timeout`.
   const lostStream = { epoch: 1, upstream: 1, streaming: false, silentMs: 6000, refused: false, unreachedMs: 6000 };
 
   const decision = decisionOn({ 1: unreachableFor(6000), ...bothStandbys({ following: lostStream }) });
 
+  // This command begins a failover.
   assertEquals(decision?.type, "attempt");
 });
 
+// `{}` is a healthy standby, which can connect to both other nodes.
 const REMEDIES: readonly { name: string; node2: Partial<AgentReport>; node3: Partial<AgentReport>; remedy: string }[] =
   [
     {

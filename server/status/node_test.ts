@@ -1,13 +1,14 @@
 /**
  * Tests the HTTP API for status and membership.
  *
- * `withNode()` starts a cluster of one witness, a node without PostgreSQL, and `ask()` sends it a request.
- * `newcomer(id)` starts a stub that answers as that node but never replicates, and returns its Raft address. An
- * incarnation is a number that tells a node from an earlier one with the same ID.
+ * `withNode()` starts a cluster of one witness, a node without PostgreSQL, and `ask()` sends it a request. It is
+ * node 1, named node1, with version 1.2.3 and the cluster name pgraft_cluster. `newcomer(id)` starts a stub that
+ * answers as that node but never replicates, and returns its new Raft address. An incarnation is a number that tells a
+ * node from an earlier one with the same ID.
  *
  * @module
  */
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import {
   type ApiTestNode,
@@ -17,6 +18,7 @@ import {
 } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 
+/** Compares a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** A well-formed request to add a node, at an address where nothing listens. */
@@ -125,7 +127,7 @@ Deno.test("GET /v1/nodes lists the Raft membership", () =>
     const { body } = await ask("GET", "/v1/nodes");
 
     const { match_index, ...node } = present((body.nodes as TestJson[])[0], "a node");
-    assertEquals(body.configuration_index, 1);
+    assertEquals(body.configuration_index, 1, "the first log entry has the membership");
     assert(Number(match_index) > 0);
     assert(Number(node.incarnation) > 0);
     assertEquals(node, {
@@ -175,11 +177,14 @@ Deno.test("POST /v1/nodes explains how to join if the node is unreachable", (t) 
   withNode(async ({ ask }) => {
     const response = await ask("POST", "/v1/nodes", ABSENT_NODE);
 
+    assertStringIncludes(String(response.body.detail), "Could not connect to node 2");
+    assertStringIncludes(String(response.body.detail), "pgraft init --join TOKEN");
     await assertWording(t, response.body.detail);
   }));
 
 Deno.test("POST /v1/nodes refuses a caller that expects another version of the membership", () =>
   withNode(async (node) => {
+    // The actual index is 1.
     const response = await addLearner(node, { expected_configuration_index: 99 });
 
     assertProblem(response, 409, "conflict");
@@ -187,6 +192,7 @@ Deno.test("POST /v1/nodes refuses a caller that expects another version of the m
 
 Deno.test("POST /v1/nodes refuses a member's ID at another address", () =>
   withLearner(async (node) => {
+    // This starts a second stub with the ID 2.
     const response = await addLearner(node);
 
     assertProblem(response, 409, "conflict");
@@ -272,10 +278,11 @@ Deno.test("POST /v1/snapshot starts a snapshot", () =>
 
 Deno.test("POST /v1/nodes rejects a port that fetch() blocks", (t) =>
   withNode(async ({ ask }) => {
+    // 10080 is one of the Fetch standard's "bad ports".
     const response = await ask("POST", "/v1/nodes", { id: 2, raft_address: "10.0.0.4:10080" });
 
     assertProblem(response, 400, "bad_request");
-    assertMatch(String(response.body.detail), /^raft_address: /);
+    assertMatch(String(response.body.detail), /^raft_address: .* uses a port that HTTP clients block/);
     await assertWording(t, response.body.detail);
   }));
 

@@ -6,7 +6,7 @@
  *
  * @module
  */
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/mod.ts";
 import { member, membersById, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
@@ -14,6 +14,7 @@ import { alive, policyInput, primaryReport, report, unheard } from "../../tests/
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { whyNotRestart } from "./service.ts";
 
+/** Compares a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** A request for a restart, and how the cluster differs from a healthy one. */
@@ -67,20 +68,56 @@ for (const restart of ALLOWED) {
   });
 }
 
-const REFUSED: readonly Restart[] = [
-  { name: "a cluster may not restart while a node is cloned", seen: { 3: alive(report(3, { state: "cloning" })) } },
-  { name: "a standby may not restart while the other is behind", node: 2, seen: { 1: alive(PRIMARY_WITHOUT_NODE_3) } },
+const REFUSED: readonly (Restart & { readonly says: string })[] = [
+  {
+    name: "a cluster may not restart while a node is cloned",
+    seen: { 3: alive(report(3, { state: "cloning" })) },
+    says: "node 3 is cloning",
+  },
+  {
+    name: "a standby may not restart while the other is behind",
+    node: 2,
+    seen: { 1: alive(PRIMARY_WITHOUT_NODE_3) },
+    says: "node 3 is not keeping up",
+  },
   {
     name: "a cluster may not restart while pgraft is stopped on a node whose PostgreSQL runs",
     state: stateWithNode3({ away: true }),
+    says: "pgraft is stopped on node 3",
   },
-  { name: "a cluster may not restart while pgraft is down on a node", seen: { 3: NODE_3_EXITED } },
-  { name: "a cluster may not restart while a voter is unreachable", unreachableVoter: 3 },
-  { name: "a node may not restart while another voter is unreachable", node: 2, unreachableVoter: 3 },
-  { name: "a cluster may not restart during a failover", state: sealingState() },
-  { name: "a cluster may not restart during a switchover", state: SWITCHING_OVER },
-  { name: "a node may not restart while it runs a task", node: 3, state: stateWithNode3({ task: RUNNING_TASK }) },
-  { name: "a cluster may not restart while a node is being removed", state: stateWithNode3({ leaving: true }) },
+  {
+    name: "a cluster may not restart while pgraft is down on a node",
+    seen: { 3: NODE_3_EXITED },
+    says: "pgraft on node 3 is not responding",
+  },
+  {
+    name: "a cluster may not restart while a voter is unreachable",
+    unreachableVoter: 3,
+    says: "only 1 of 3 voting nodes would remain",
+  },
+  {
+    name: "a node may not restart while another voter is unreachable",
+    node: 2,
+    unreachableVoter: 3,
+    says: "Without node 2, only 1 of 3 voting nodes would remain",
+  },
+  {
+    name: "a cluster may not restart during a failover",
+    state: sealingState(),
+    says: "a new primary is being selected",
+  },
+  { name: "a cluster may not restart during a switchover", state: SWITCHING_OVER, says: "A switchover is in progress" },
+  {
+    name: "a node may not restart while it runs a task",
+    node: 3,
+    state: stateWithNode3({ task: RUNNING_TASK }),
+    says: "A restart task is in progress on node 3",
+  },
+  {
+    name: "a cluster may not restart while a node is being removed",
+    state: stateWithNode3({ leaving: true }),
+    says: "node 3 is being removed",
+  },
 ];
 
 for (const restart of REFUSED) {
@@ -88,6 +125,7 @@ for (const restart of REFUSED) {
     const refusal = refusalOf(restart);
 
     assert(refusal !== null);
+    assertStringIncludes(refusal, restart.says);
     await assertWording(t, refusal);
   });
 }

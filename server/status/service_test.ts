@@ -4,7 +4,11 @@
  * In `openState()`, node 1 is the primary, and its commits wait for one of the standbys 2 and 3. An epoch is one
  * primary's term of office; this is epoch 1. `alive(report)` is a node whose pgraft process responds with that report,
  * and `report(id)` is that of a streaming standby at LSN 100. A report's `connectedMs` says how long ago the node last
- * connected to each other node's PostgreSQL. `failover_timeout` is 5 s.
+ * connected to each other node's PostgreSQL. `failover_timeout` is 5 s. In `sealingState()`, a failover has begun, and
+ * in `grantedState()` it has chosen node 2.
+ *
+ * Rule R6 in docs/internals/rules.md: commits wait for half of the database nodes, rounded down, and only the primary
+ * of a pair may go on alone.
  *
  * @module
  */
@@ -35,8 +39,10 @@ import { availabilityHint } from "../health/rules/availability_hint.ts";
 import type { ServiceJson } from "./schemas.ts";
 import { describeService, whyNotRestart } from "./service.ts";
 
+/** Compares a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
+/** All that a node knows about its cluster. */
 type Evidence = Parameters<typeof describeService>[0];
 type Seen = Readonly<Record<number, Observation>>;
 
@@ -90,6 +96,7 @@ Deno.test("a healthy cluster of three nodes is writable with one spare node", as
 
   assertEquals(verdict.code, "writable");
   assertEquals(verdict.spare_nodes, 1);
+  assertStringIncludes(verdict.text, "Survives the loss of one node");
   await assertWording(t, verdict.text);
 });
 
@@ -98,6 +105,7 @@ Deno.test("a lost quorum is reported with the unreachable nodes", async (t) => {
 
   assertEquals(verdict.code, "no_quorum");
   assertEquals(verdict.writable, false);
+  assertStringIncludes(verdict.text, "node 2, node 3 are unreachable");
   await assertWording(t, verdict.text);
 });
 
@@ -105,6 +113,7 @@ Deno.test("a leader election is not reported as a lost quorum", async (t) => {
   const verdict = verdictOn({ group: { ...raftGroup({ unreachable: [1] }), hasLeader: false } });
 
   assertEquals(verdict.code, "no_leader");
+  assertStringIncludes(verdict.text, "a Raft leader election is in progress");
   await assertWording(t, verdict.text);
 });
 
@@ -178,6 +187,7 @@ Deno.test("a primary whose disk is full is not writable, although its test commi
 });
 
 Deno.test("a primary with 2 MB of free disk space is still writable", () => {
+  // A disk counts as full below 1 MB.
   const verdict = verdictOn({ seen: { ...HEALTHY, 1: primaryWithFreeBytes(2 * 1024 * 1024) } });
 
   assertEquals(verdict.writable, true);
@@ -200,6 +210,7 @@ function fiveNodes({ liveStandbys }: { liveStandbys: readonly number[] }): Situa
 }
 
 Deno.test("a cluster of five has two spare nodes, less those that are down", () => {
+  // Both a Raft quorum and a commit need three nodes.
   assertEquals(verdictOn(fiveNodes({ liveStandbys: [2, 3, 4, 5] })).spare_nodes, 2);
   assertEquals(verdictOn(fiveNodes({ liveStandbys: [2, 3, 4] })).spare_nodes, 1);
   assertEquals(verdictOn(fiveNodes({ liveStandbys: [2, 3] })).spare_nodes, 0);
@@ -214,6 +225,7 @@ Deno.test("a primary that commits alone is writable, but not fault tolerant", as
 
   assertEquals(verdict.code, "not_fault_tolerant");
   assertEquals(verdict.writable, true);
+  assertStringIncludes(verdict.text, "Writes may stop if a node is lost");
   await assertWording(t, verdict.text);
 });
 
@@ -245,11 +257,13 @@ for (const [role, seen] of Object.entries(CUT_OFF_FROM_WITNESS)) {
 
     assertEquals(verdict.code, "not_fault_tolerant");
     assertEquals(verdict.spare_nodes, 0);
+    assertStringIncludes(verdict.hint ?? "", "cannot reach node 3, and would have no quorum");
     await assertWording(t, verdict.hint);
   });
 }
 
 Deno.test("three database nodes have no spare node while only one standby streams", () => {
+  // Unlike that of a pair, this primary may not commit alone.
   const state = openState({ rules: commitsWaitFor({ count: 1, of: [2] }) });
 
   const verdict = verdictOn({ state, seen: ONLY_NODE_2_STREAMS });
@@ -257,7 +271,7 @@ Deno.test("three database nodes have no spare node while only one standby stream
   assertEquals(verdict.spare_nodes, 0);
 });
 
-/** Node 3 is being cloned. A node is `counted` for commits once it has caught up for the first time (R6). */
+/** Node 3 is being cloned. A node is `counted` for commits once it has caught up for the first time. */
 function cloningNode3({ counted, mode }: { counted: boolean; mode: ClusterState["mode"] }): Situation {
   return {
     state: { ...PAIR, mode, members: membersById(member(1), member(2), member(3, { counted })) },
@@ -289,13 +303,15 @@ Deno.test("a cluster has no spare node while no standby may be promoted", async 
   const verdict = verdictOn({ state: openState({ members }) });
 
   assertEquals(verdict.spare_nodes, 0);
+  assertStringIncludes(verdict.hint ?? "", "no standby could be promoted");
   await assertWording(t, verdict.hint);
 });
 
 // In a failover, the next primary may have to fetch WAL from the other standby, so it must be able to connect to it.
+// A connection shows that for 4.5 s. `silentMs` is the age of the report.
 const STANDBY_LINKS = [
   {
-    name: "a cluster is fault tolerant if its standbys have connected to each other within 5 s",
+    name: "a cluster is fault tolerant if its standbys have connected to each other within 4.5 s",
     node3: alive(report(3, { connectedMs: { 2: 4000 } })),
     code: "writable",
     spareNodes: 1,
@@ -377,6 +393,7 @@ Deno.test("a cluster of three is not fault tolerant while a voter's disk is full
 
   assertEquals(verdict.code, "not_fault_tolerant");
   assertEquals(verdict.spare_nodes, 0);
+  assertStringIncludes(verdict.hint ?? "", "node 3 could not vote, because its disk is full");
   await assertWording(t, verdict.hint);
 });
 
@@ -390,12 +407,14 @@ Deno.test("while a voter's disk is full, only that voter may restart", () => {
   assertEquals(refusalOfNode3, null);
 });
 
+/** A healthy cluster, except that the certificate of node 2 has expired. Nodes are named by their bare IDs. */
 const EXPIRED_CERTIFICATE: Evidence = { ...evidenceOf({}), nameOf: String, expiredMember: 2 };
 
 Deno.test("a cluster has no spare node while a certificate has expired", async (t) => {
   const verdict = describeService(EXPIRED_CERTIFICATE);
 
   assertEquals(verdict.spare_nodes, 0);
+  assertStringIncludes(verdict.text, "a certificate of 2 has expired");
   await assertWording(t, verdict.text);
 });
 
@@ -403,6 +422,7 @@ Deno.test("an expired certificate blocks the restart of another node", async (t)
   const refusal = whyNotRestart(EXPIRED_CERTIFICATE, 3);
 
   assert(refusal !== null);
+  assertStringIncludes(refusal, "Renew the expired certificate of 2 first");
   await assertWording(t, refusal);
 });
 
@@ -413,10 +433,12 @@ const CANNOT_CONNECT = { unreachablePrimary: 1 };
 const NODE_2_CANNOT_CONNECT = { ...HEALTHY, 2: alive(report(2, CANNOT_CONNECT)) };
 
 Deno.test("a node that cannot connect to the primary reports an outage", async (t) => {
+  // `localId` is the node that gives the verdict.
   const verdict = verdictOn({ seen: NODE_2_CANNOT_CONNECT, group: { ...raftGroup(), localId: 2 } });
 
   assertEquals(verdict.code, "connections_failing");
   assertEquals(verdict.writable, false);
+  assertStringIncludes(verdict.text, "New connections to the primary node 1 fail from node 2");
   await assertWording(t, verdict.text);
 });
 
@@ -426,6 +448,7 @@ for (const [role, localId] of [["the primary", 1], ["the other standby", 3]] as 
 
     assertEquals(verdict.code, "connections_failing");
     assertEquals(verdict.writable, true);
+    assertStringIncludes(verdict.text, "Writable on node 1, but new connections to it fail from node 2");
     await assertWording(t, verdict.text);
   });
 }
