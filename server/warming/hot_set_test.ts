@@ -28,6 +28,7 @@ const FORK_NUMBERS = { main: 0, vm: 2, unknown: 4 };
 /** Block numbers have 32 bits, of which the position in the chunk takes 6. */
 const LAST_CHUNK = 2 ** 26 - 1;
 
+// Bitmaps, in decimal.
 const ALL_BLOCKS = "-1";
 const LAST_BLOCK = "1";
 const LAST_TWO_BLOCKS = "3";
@@ -58,7 +59,7 @@ Deno.test("forksOf() reads the first block from the highest bit, and the last fr
 Deno.test("forksOf() merges adjacent blocks of two chunks", () => {
   const ranges = rangesOf(chunk({ number: 0, bitmap: LAST_TWO_BLOCKS }), chunk({ number: 1 }));
 
-  assertEquals(ranges, { "7 main": [{ first: 62, count: 66 }] });
+  assertEquals(ranges, { "7 main": [{ first: 62, count: 2 + 64 }] });
 });
 
 Deno.test("forksOf() does not merge across a missing chunk", () => {
@@ -128,6 +129,7 @@ Deno.test("fetchHotSet() returns all parts", async () => {
 });
 
 Deno.test("fetchHotSet() rejects a list that the primary replaces during the fetch", async () => {
+  // The primary no longer has the second part.
   await assertRejects(() => fetchList({ blocks: 2, parts: [VALID_PART, null] }), Error, "replaced");
 });
 
@@ -157,28 +159,34 @@ Deno.test("clipRanges() leaves nothing of an empty fork", () => {
   assertEquals(clipRanges(RANGES_TO_CLIP, 0), []);
 });
 
-/** Samples the nine blocks 0 to 3, 10, and 20 to 23, after `earlierBlocks` in other forks. */
-function sample({ stride, earlierBlocks }: { stride: number; earlierBlocks: number }): unknown {
-  const ranges = [{ first: 0, count: 4 }, { first: 10, count: 1 }, { first: 20, count: 4 }];
-  return sampleRanges(ranges, stride, earlierBlocks);
-}
+// `sampleRanges(ranges, stride, earlierBlocks)` goes on counting after the blocks of earlier forks.
+
+/** The blocks 0, 1, 2, 3, 10, 20, 21, 22 and 23. */
+const NINE_BLOCKS = [{ first: 0, count: 4 }, { first: 10, count: 1 }, { first: 20, count: 4 }];
 
 function singleBlocks(...blocks: number[]): unknown {
   return blocks.map((first) => ({ first, count: 1 }));
 }
 
 Deno.test("sampleRanges() takes every nth block, counting across ranges", () => {
-  assertEquals(sample({ stride: 3, earlierBlocks: 0 }), singleBlocks(2, 20, 23));
+  const stride = 3;
+
+  assertEquals(sampleRanges(NINE_BLOCKS, stride, 0), singleBlocks(2, 20, 23));
 });
 
 Deno.test("sampleRanges() continues the count of earlier forks", () => {
-  assertEquals(sample({ stride: 3, earlierBlocks: 1 }), singleBlocks(1, 10, 22));
-  assertEquals(sample({ stride: 3, earlierBlocks: 5 }), singleBlocks(0, 3, 21));
+  const stride = 3;
+
+  // After one earlier block, the second block here is the third in all. After five, the first is the sixth.
+  assertEquals(sampleRanges(NINE_BLOCKS, stride, 1), singleBlocks(1, 10, 22));
+  assertEquals(sampleRanges(NINE_BLOCKS, stride, 5), singleBlocks(0, 3, 21));
 });
 
 Deno.test("sampleRanges() takes nothing until the count reaches the stride", () => {
-  assertEquals(sample({ stride: 10, earlierBlocks: 0 }), []);
-  assertEquals(sample({ stride: 10, earlierBlocks: 1 }), singleBlocks(23));
+  const stride = 10;
+
+  assertEquals(sampleRanges(NINE_BLOCKS, stride, 0), []);
+  assertEquals(sampleRanges(NINE_BLOCKS, stride, 1), singleBlocks(23));
 });
 
 /** The counts of a pass over a hot set of 1,000 blocks, by default on a standby with ample shared buffers. */
@@ -201,7 +209,8 @@ Deno.test("visitedShare() also counts the blocks that were just loaded", () => {
 });
 
 Deno.test("both shares refer to the whole hot set, even if shared buffers are small", () => {
-  const counts = pass({ found: 450, buffers: 1474 });
+  // A pass leaves 1,024 buffers alone, so it visits only 450 of the 1,000 blocks.
+  const counts = pass({ found: 450, buffers: 1024 + 450 });
 
   assertEquals(provenShare(counts), 0.45);
   assertEquals(visitedShare(counts), 0.45);
@@ -224,22 +233,28 @@ Deno.test("restAfterPassMs() is 4 times the pass if more was missing", () => {
 });
 
 Deno.test("restAfterPassMs() is at most 30 minutes", () => {
+  // Without counts, the factor is 20.
   assertEquals(restAfterPassMs(100 * PASS_MS, null), 30 * 60_000);
 });
 
-/** The pause after a read of 1,000 bytes. At 10,000 bytes per second, that read is allotted 100 ms. */
-function restAfterRead({ tookMs, bytesPerSecond }: { tookMs: number; bytesPerSecond: number }): number {
-  return restMs(1000, tookMs, bytesPerSecond);
-}
+// `restMs()` is the pause after a read. At this rate limit, a read of this size is allotted 100 ms.
+const READ_BYTES = 1000;
+const BYTES_PER_SECOND = 10_000;
 
 Deno.test("restMs() keeps a fast disk to the rate limit", () => {
-  assertEquals(restAfterRead({ tookMs: 10, bytesPerSecond: 10_000 }), 90);
+  const tookMs = 10;
+
+  assertEquals(restMs(READ_BYTES, tookMs, BYTES_PER_SECOND), 100 - tookMs);
 });
 
 Deno.test("restMs() leaves a slow disk idle for as long as it was busy", () => {
-  assertEquals(restAfterRead({ tookMs: 300, bytesPerSecond: 10_000 }), 300);
+  const tookMs = 300;
+
+  assertEquals(restMs(READ_BYTES, tookMs, BYTES_PER_SECOND), tookMs);
 });
 
 Deno.test("restMs() does not pause if the rate limit is 0, which turns it off", () => {
-  assertEquals(restAfterRead({ tookMs: 300, bytesPerSecond: 0 }), 0);
+  const tookMs = 300;
+
+  assertEquals(restMs(READ_BYTES, tookMs, 0), 0);
 });
