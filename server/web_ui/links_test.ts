@@ -38,6 +38,7 @@ Deno.test("verifyPageLink() accepts a link until just before it expires", async 
 
   const link = verifyPageLink(SECRET, credential, EXPIRES_AT_MS - 1);
 
+  // `by` is empty, because no named token has created the link.
   assertEquals(link, { name, permission: "read", expiresAtMs: EXPIRES_AT_MS, by: "" });
 });
 
@@ -173,6 +174,7 @@ Deno.test("the audit log records a session without its secrets", () =>
   withNode(async (node) => {
     const { link, session } = await signIn(node);
     await askWith(node, session, "DELETE", "/v1/ui/session");
+    // A refused request must not leak the link either.
     await redeem(node, link);
 
     const audit = JSON.stringify((await node.ask("GET", "/v1/audit")).body);
@@ -246,7 +248,8 @@ async function openAuditTrail(directory: string): Promise<AuditTrail> {
 
 Deno.test("the audit trail survives a restart, even if its file was damaged at first", () =>
   withTempDirectory(async (directory) => {
-    await Deno.writeTextFile(`${directory}/${AUDIT_FILE}`, "[{");
+    const truncatedJson = "[{";
+    await Deno.writeTextFile(`${directory}/${AUDIT_FILE}`, truncatedJson);
     const before = await openAuditTrail(directory);
     for (const call of ["POST /v1/pause", "POST /v1/resume"]) {
       before.record({ kind: "control", caller: "token ann", from: "a", call, request: "", outcome: "done", tookMs: 0 });
@@ -268,7 +271,7 @@ const START_COMMANDS = [
 
 for (const { runs, command } of START_COMMANDS) {
   Deno.test(`the advice for an unreachable node has the command for its service manager: ${runs}`, () => {
-    // `member` overrides the status of node 2.
+    // The facts of three nodes. `member` overrides the status of node 2, named n2, and `runs` says how it is started.
     const facts = factsWith({
       member: { state: "stopped", status_message: AGENT_UNREACHABLE_TEXT, status_code: "unreachable" },
       each: { 2: { runs } },

@@ -72,6 +72,7 @@ for (const [name, address] of Object.entries(UNFIT_ADDRESSES)) {
   });
 }
 
+// CORS allows a page that one member has served to call the others.
 const MEMBER_ORIGINS = ["http://127.0.0.1:7401"];
 
 Deno.test("isMemberOrigin() accepts a member's origin", () => {
@@ -107,6 +108,7 @@ function treeOf(...given: TestSession[]): { pid: number; depth: number }[] {
 }
 
 Deno.test("sessionTree() shows a queue below the holder of its lock", () => {
+  // Session 3 holds the lock. Session 2 is also blocked by session 1, which is ahead of it in the queue.
   const tree = treeOf({ pid: 1, blockedBy: [3] }, { pid: 2, blockedBy: [1, 3] }, { pid: 3 });
 
   assertEquals(tree, [{ pid: 3, depth: 0 }, { pid: 1, depth: 1 }, { pid: 2, depth: 1 }]);
@@ -121,6 +123,7 @@ Deno.test("sessionTree() nests a chain of blocked sessions", () => {
 Deno.test("sessionTree() shows each session of a deadlock once", () => {
   const tree = treeOf({ pid: 1, blockedBy: [2] }, { pid: 2, blockedBy: [1] }, { pid: 3, blockedBy: [2] });
 
+  // The cycle of sessions 1 and 2 has no root, so the first of them becomes one.
   assertEquals(tree, [{ pid: 1, depth: 0 }, { pid: 2, depth: 1 }, { pid: 3, depth: 2 }]);
 });
 

@@ -14,9 +14,11 @@ import { AUDIT_RESPONSE } from "../health/schemas.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { EventJournal } from "../platform/observe/event_journal.ts";
 
+/** Compares a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const ACCEPTS_HTML = { accept: "text/html,*/*" };
+/** Only browsers send the second header. */
 const BROWSER = { ...ACCEPTS_HTML, "upgrade-insecure-requests": "1" };
 const WRONG_TOKEN = { authorization: "Bearer no" };
 
@@ -121,8 +123,8 @@ Deno.test("CORS does not let a foreign origin read a response", () =>
   }));
 
 /**
- * The maximum number of streams through which browsers follow the cluster's overview. Here, the overview only says how
- * often it has been rendered.
+ * Opens the maximum number of streams through which browsers follow the cluster's overview, each with the permission
+ * "read". Here, the overview only says how often it has been rendered. An event in the journal makes it out of date.
  */
 class FullStreams implements AsyncDisposable {
   readonly journal = new EventJournal();
@@ -156,8 +158,10 @@ class FullStreams implements AsyncDisposable {
 Deno.test("overview streams are limited in number", async (t) => {
   await using streams = new FullStreams();
 
+  // One more than the maximum.
   const error = assertThrows(() => streams.open(), Problem);
 
+  assertStringIncludes(error.message, `Too many web UI connections (limit: ${MAX_OVERVIEW_STREAMS})`);
   await assertWording(t, error.message);
 });
 
@@ -166,6 +170,7 @@ Deno.test("overview streams share one rendering", async () => {
 
   const lines = await streams.nextLines();
 
+  // Every stream has sent this same line.
   assertEquals(lines, ['{"permission":"read","rendering":1}\n']);
 });
 
