@@ -2,6 +2,9 @@
  * Tests stops that race with the steps of an agent, the part of pgraft that manages a node's PostgreSQL. They run in
  * the deterministic simulator, so times are simulated milliseconds.
  *
+ * Rule R8 in docs/internals/rules.md: an agent that stops on purpose leaves PostgreSQL running, unless a change of
+ * primary has ended its term as the primary.
+ *
  * @module
  */
 import { assert } from "@std/assert";
@@ -10,7 +13,10 @@ import { appliedSimState, type SimPgNode } from "./node.ts";
 import { createScenarioCluster, type ScenarioCluster } from "./scenario_cluster.ts";
 import { killServer } from "./server.ts";
 
-/** Starts a primary and two standbys. */
+/** The limit for each wait, which no passing test reaches. */
+const WAIT_LIMIT_MS = 10_000;
+
+/** Starts a primary and two standbys. The seed is arbitrary, unless a test says otherwise. */
 function startCluster({ seed }: { seed: number }): Promise<ScenarioCluster> {
   const trace = null;
   return createScenarioCluster(seed, { data: 3, witness: false }, trace);
@@ -31,8 +37,8 @@ Deno.test("an agent that is stopped while it inspects a dead server does not res
   const cluster = await startCluster({ seed: 1 });
   const standby = present(cluster.standbys()[0], "a standby");
   killServer(cluster.sim, standby);
+  // The agent's next step inspects the server. The wait is long enough for that to begin, but not to end.
   present(standby.agent?.running, "a running agent").wake();
-  // Long enough for the inspection to begin, but not to end.
   await cluster.wait(0.05);
 
   await stopAgent(cluster, standby);
@@ -40,7 +46,7 @@ Deno.test("an agent that is stopped while it inspects a dead server does not res
   assert(!runsPostgres(standby));
 });
 
-Deno.test("an agent that is stopped during a switchover does not leave the old primary running (R8)", async () => {
+Deno.test("an agent that is stopped during a switchover does not leave the old primary running", async () => {
   // With this seed, the stop comes before the agent's step that stops PostgreSQL.
   const cluster = await startCluster({ seed: 8 });
   const primary = cluster.primary();
@@ -60,14 +66,18 @@ async function stopForMaintenance(cluster: ScenarioCluster, { id }: SimPgNode): 
   const { reports } = present(cluster.primary().agent, "the primary's agent");
   cluster.propose({ type: "maintenance", id, maintenance: true, stopped: true });
   const isConfirmed = (): boolean => reports.observations().get(id)?.report?.trouble?.kind === "kept_stopped";
-  await cluster.until("the stop is confirmed", isConfirmed, 10_000);
+  await cluster.until("the stop is confirmed", isConfirmed, WAIT_LIMIT_MS);
 }
 
 /** Whether PostgreSQL runs on a node at any moment of the next `durationMs`. */
 async function runsPostgresWithin(cluster: ScenarioCluster, node: SimPgNode, durationMs: number): Promise<boolean> {
   const { world } = cluster.sim;
   const endMs = world.nowMs + durationMs;
-  await cluster.until("PostgreSQL runs, or the time is up", () => runsPostgres(node) || world.nowMs >= endMs, 10_000);
+  await cluster.until(
+    "PostgreSQL runs, or the time is up",
+    () => runsPostgres(node) || world.nowMs >= endMs,
+    WAIT_LIMIT_MS,
+  );
   return runsPostgres(node);
 }
 
@@ -81,5 +91,7 @@ Deno.test("an operator's stop is not confirmed while PostgreSQL is about to star
 
   await stopForMaintenance(cluster, standby);
 
-  assert(!await runsPostgresWithin(cluster, standby, standby.spawnDelayMs));
+  // A premature confirmation would be followed by the delayed start.
+  const hasStarted = await runsPostgresWithin(cluster, standby, standby.spawnDelayMs);
+  assert(!hasStarted);
 });

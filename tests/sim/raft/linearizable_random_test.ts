@@ -3,6 +3,9 @@
  * key-value store and of a log. An operation that never returned is "unknown": it may take effect at any later time, or
  * not at all. All seeds are arbitrary.
  *
+ * `checkKv()` and `checkLog()` call `checkLinearizable()` with the model of a store and of a log. The generators and
+ * the brute-force reference, `hasOrder()`, follow the tests.
+ *
  * @module
  */
 import { assert, assertEquals, assertGreater, assertStringIncludes } from "@std/assert";
@@ -35,6 +38,132 @@ import {
   type LogModelInput,
   type LogModelOutput,
 } from "./linearizable_models.ts";
+
+/** The inputs and outputs that small histories are drawn from. */
+const KV_OPERATIONS: (readonly [KvInput, KvOutput])[] = [
+  [put("a"), DONE],
+  [put("b"), DONE],
+  ...["a", "b", "a", "b", null].map((value) => [GET, returned(value)] as const),
+  [cas("a", "b"), changed(true)],
+  [cas("b", "a"), changed(true)],
+  [cas("a", "b"), changed(false)],
+  [cas(null, "a"), changed(true)],
+  [DELETE, DONE],
+  [DELETE, changed(true)],
+  [DELETE, changed(false)],
+];
+
+const LOG_OPERATIONS: (readonly [LogModelInput, LogModelOutput])[] = [
+  ...["a", "b", "c"].flatMap((value) => [
+    [append(value), appendedAt(1)] as const,
+    [append(value), appendedAt(2)] as const,
+    [append(value), appendedAt(3)] as const,
+    [read(1), entry(value)] as const,
+  ]),
+  [read(2), entry("a")],
+  [read(2), entry(null)],
+];
+
+const SMALL_HISTORIES = 6000;
+
+Deno.test("checkLinearizable() agrees with a brute-force search on small histories", async (t) => {
+  const random = seededRandom(11);
+  const verdictCounts = { linearizable: 0, illegal: 0 };
+
+  await t.step("of a key-value store", () => {
+    for (let count = 0; count < SMALL_HISTORIES; count++) {
+      const history = randomHistory(random, KV_OPERATIONS);
+      const expected = hasOrder(stepPlainKv, null, history) ? "linearizable" : "illegal";
+
+      assertEquals(checkKv(history).type, expected, JSON.stringify(history));
+      verdictCounts[expected] += 1;
+    }
+  });
+
+  await t.step("of a log", () => {
+    for (let count = 0; count < SMALL_HISTORIES; count++) {
+      const history = randomHistory(random, LOG_OPERATIONS);
+      const expected = hasOrder(stepPlainLog, [], history) ? "linearizable" : "illegal";
+
+      assertEquals(checkLog(history).type, expected, JSON.stringify(history));
+      verdictCounts[expected] += 1;
+    }
+  });
+
+  await t.step("both verdicts were common", () => {
+    assertGreater(verdictCounts.linearizable, 1000);
+    assertGreater(verdictCounts.illegal, 1000);
+  });
+});
+
+/** The size of a long history. One operation in 25 is unknown. */
+const LONG = { operations: 10_000, clients: 20, unknownEvery: 25 };
+
+for (const keys of [2, 10]) {
+  Deno.test(`checkLinearizable() accepts a long history of a correct store with ${keys} keys`, () => {
+    const history = correctKvHistory({ ...LONG, seed: keys, keys });
+
+    assertEquals(checkKv(history).type, "linearizable");
+  });
+}
+
+Deno.test("checkLinearizable() accepts a long history of a correct log", () => {
+  const history = correctLogHistory({ ...LONG, seed: 3 });
+
+  assertEquals(checkLog(history).type, "linearizable");
+});
+
+/** Makes a late read return the value that the first read of its key saw. */
+function withStaleRead(
+  history: readonly KvOperation[],
+): { readonly history: KvOperation[]; readonly stale: CompletedOperation<KvInput, KvOutput> } {
+  const reads = history.filter((item) => item.type === "completed").filter((item) =>
+    item.output.type === "value" && item.output.value !== null
+  );
+  // Any read near the end would do.
+  const late = reads.at(-20);
+  const old = reads.find((item) => item.input.key === late?.input.key);
+  assert(late !== undefined && old !== undefined);
+  const stale = { ...late, output: old.output };
+  return { history: history.map((item) => item === late ? stale : item), stale };
+}
+
+for (const keys of [3, 10]) {
+  Deno.test(`checkLinearizable() points to the one stale read in a long history with ${keys} keys`, () => {
+    const { history, stale } = withStaleRead(correctKvHistory({ ...LONG, seed: keys, keys }));
+
+    const verdict = checkKv(history);
+
+    assert(verdict.type === "illegal", verdict.type);
+    assertStringIncludes(verdict.report, "one of these must come next");
+    // `stuck` lists those operations.
+    assert(verdict.deadEnd?.stuck.includes(stale), verdict.report);
+  });
+}
+
+/** Moves the acknowledged appends from position `from` on to positions that are higher by `size`. */
+function withGap(history: readonly LogOperation[], { from, size }: { from: number; size: number }): LogOperation[] {
+  return history.map((item) => {
+    if (item.type !== "completed" || item.output.type !== "appended" || item.output.position < from) return item;
+    return { ...item, output: appendedAt(item.output.position + size) };
+  });
+}
+
+Deno.test("checkLinearizable() rejects a long log with a gap that its unknown appends cannot fill", () => {
+  // About half of the 10,000 operations are appends, and so about 200 are unknown appends.
+  const history = withGap(correctLogHistory({ ...LONG, seed: 4 }), { from: 2000, size: 1000 });
+
+  assertEquals(checkLog(history).type, "illegal");
+});
+
+Deno.test("checkLinearizable() gives up on each key whose search exceeds the limit", () => {
+  const history = correctKvHistory({ ...LONG, operations: 500, seed: 1, keys: 2 });
+
+  // Each key has about 250 operations, far more than the search may visit. The checker calls a key a partition.
+  const verdict = checkLinearizable(createKvModel(history), history, { maxConfigurations: 20 });
+
+  assertEquals(verdict, { type: "unknown", partitions: ["k0", "k1"] });
+});
 
 /** The reference checker. It tries every order, which is feasible only for a few operations. */
 function hasOrder<S, I, O>(
@@ -104,63 +233,6 @@ function randomHistory<I, O>(random: Random, operations: readonly (readonly [I, 
     return op(calledAt, returnedAt, input, output);
   });
 }
-
-/** The inputs and outputs that small histories are drawn from. */
-const KV_OPERATIONS: (readonly [KvInput, KvOutput])[] = [
-  [put("a"), DONE],
-  [put("b"), DONE],
-  ...["a", "b", "a", "b", null].map((value) => [GET, returned(value)] as const),
-  [cas("a", "b"), changed(true)],
-  [cas("b", "a"), changed(true)],
-  [cas("a", "b"), changed(false)],
-  [cas(null, "a"), changed(true)],
-  [DELETE, DONE],
-  [DELETE, changed(true)],
-  [DELETE, changed(false)],
-];
-
-const LOG_OPERATIONS: (readonly [LogModelInput, LogModelOutput])[] = [
-  ...["a", "b", "c"].flatMap((value) => [
-    [append(value), appendedAt(1)] as const,
-    [append(value), appendedAt(2)] as const,
-    [append(value), appendedAt(3)] as const,
-    [read(1), entry(value)] as const,
-  ]),
-  [read(2), entry("a")],
-  [read(2), entry(null)],
-];
-
-const SMALL_HISTORIES = 6000;
-
-Deno.test("checkLinearizable() agrees with a brute-force search on small histories", async (t) => {
-  const random = seededRandom(11);
-  const verdictCounts = { linearizable: 0, illegal: 0 };
-
-  await t.step("of a key-value store", () => {
-    for (let count = 0; count < SMALL_HISTORIES; count++) {
-      const history = randomHistory(random, KV_OPERATIONS);
-      const expected = hasOrder(stepPlainKv, null, history) ? "linearizable" : "illegal";
-
-      assertEquals(checkKv(history).type, expected, JSON.stringify(history));
-      verdictCounts[expected] += 1;
-    }
-  });
-
-  await t.step("of a log", () => {
-    for (let count = 0; count < SMALL_HISTORIES; count++) {
-      const history = randomHistory(random, LOG_OPERATIONS);
-      const expected = hasOrder(stepPlainLog, [], history) ? "linearizable" : "illegal";
-
-      assertEquals(checkLog(history).type, expected, JSON.stringify(history));
-      verdictCounts[expected] += 1;
-    }
-  });
-
-  await t.step("both verdicts were common", () => {
-    assertGreater(verdictCounts.linearizable, 1000);
-    assertGreater(verdictCounts.illegal, 1000);
-  });
-});
 
 /** The shape of a generated history. */
 interface RunOptions {
@@ -243,68 +315,3 @@ function correctLogHistory(options: RunOptions): LogOperation[] {
     return appendedAt(values.length);
   });
 }
-
-const LONG = { operations: 10_000, clients: 20, unknownEvery: 25 };
-
-for (const keys of [2, 10]) {
-  Deno.test(`checkLinearizable() accepts a long history of a correct store with ${keys} keys`, () => {
-    const history = correctKvHistory({ ...LONG, seed: keys, keys });
-
-    assertEquals(checkKv(history).type, "linearizable");
-  });
-}
-
-Deno.test("checkLinearizable() accepts a long history of a correct log", () => {
-  const history = correctLogHistory({ ...LONG, seed: 3 });
-
-  assertEquals(checkLog(history).type, "linearizable");
-});
-
-/** Makes a late read return the value that the first read of its key saw. */
-function withStaleRead(
-  history: readonly KvOperation[],
-): { readonly history: KvOperation[]; readonly stale: CompletedOperation<KvInput, KvOutput> } {
-  const reads = history.filter((item) => item.type === "completed").filter((item) =>
-    item.output.type === "value" && item.output.value !== null
-  );
-  const late = reads.at(-20);
-  const old = reads.find((item) => item.input.key === late?.input.key);
-  assert(late !== undefined && old !== undefined);
-  const stale = { ...late, output: old.output };
-  return { history: history.map((item) => item === late ? stale : item), stale };
-}
-
-for (const keys of [3, 10]) {
-  Deno.test(`checkLinearizable() points to the one stale read in a long history with ${keys} keys`, () => {
-    const { history, stale } = withStaleRead(correctKvHistory({ ...LONG, seed: keys, keys }));
-
-    const verdict = checkKv(history);
-
-    assert(verdict.type === "illegal", verdict.type);
-    assertStringIncludes(verdict.report, "one of these must come next");
-    assert(verdict.deadEnd?.stuck.includes(stale), verdict.report);
-  });
-}
-
-/** Moves the acknowledged appends from position `from` on to positions that are higher by `size`. */
-function withGap(history: readonly LogOperation[], { from, size }: { from: number; size: number }): LogOperation[] {
-  return history.map((item) => {
-    if (item.type !== "completed" || item.output.type !== "appended" || item.output.position < from) return item;
-    return { ...item, output: appendedAt(item.output.position + size) };
-  });
-}
-
-Deno.test("checkLinearizable() rejects a long log with a gap that its unknown appends cannot fill", () => {
-  // The history has about 200 unknown appends.
-  const history = withGap(correctLogHistory({ ...LONG, seed: 4 }), { from: 2000, size: 1000 });
-
-  assertEquals(checkLog(history).type, "illegal");
-});
-
-Deno.test("checkLinearizable() gives up on each key whose search exceeds the limit", () => {
-  const history = correctKvHistory({ ...LONG, operations: 500, seed: 1, keys: 2 });
-
-  const verdict = checkLinearizable(createKvModel(history), history, { maxConfigurations: 20 });
-
-  assertEquals(verdict, { type: "unknown", partitions: ["k0", "k1"] });
-});

@@ -4,7 +4,7 @@
  * A history is a list of `op(calledAt, returnedAt, input, output)`. An operation that `NEVER` returned is "unknown": it
  * may take effect at any later time, or not at all. `checkKv()` checks against a key-value store, where the key is "k"
  * unless one is given, and `cas(expected, value)` is a compare-and-set. `checkLog()` checks against a log whose first
- * position is 1.
+ * position is 1. Both call `checkLinearizable()` with that model.
  *
  * @module
  */
@@ -306,6 +306,7 @@ Deno.test("checkLinearizable() reports the shortest illegal prefix", () => {
     op(8, 9, GET, returned("z")),
   ]);
 
+  // The report ends at the stale read, before the last two operations. A client is named after the time of its call.
   assert(verdict.type === "illegal");
   assertEquals(
     verdict.report,
