@@ -2,6 +2,9 @@
  * Tests the project's own lint rules, by running the plugin on snippets under made-up paths. Most rules apply only to
  * shipped code, and not to tests.
  *
+ * `assertReports(path, code, ...messages)` expects exactly those messages for a file, and `assertAccepts(path, code)`
+ * expects none.
+ *
  * @module
  */
 import { assertEquals } from "@std/assert";
@@ -26,7 +29,7 @@ function assertAccepts(path: string, text: string): void {
 }
 
 // ARROWS lists the top-level folders, and what each may import. SERVER_FOLDERS lists the folders of server/ in an order
-// in which each imports only those before it.
+// in which each imports only those before it: platform comes before ha, and ha before kv.
 Deno.test("house/layout", async (t) => {
   const assertReports = reportsOf("layout");
 
@@ -202,7 +205,8 @@ Deno.test("house/sql-schemas", async (t) => {
   });
 });
 
-// Every promise needs an owner that sees its error: a caller that awaits it, or a Scope.
+// Every promise needs an owner that sees its error: a caller that awaits it, or a Scope, which owns background tasks.
+// endOf() waits for a promise and ignores its error, and messageOf() returns an error's message.
 Deno.test("house/owned-work", async (t) => {
   const assertReports = reportsOf("owned-work");
   const hidesErrors = "This hides every error: handle the expected one, or log it";

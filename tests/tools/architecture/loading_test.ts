@@ -1,3 +1,8 @@
+/**
+ * Checks what a node loads at its start, by following the static imports of its entry point, server/run.ts.
+ *
+ * @module
+ */
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
@@ -53,6 +58,7 @@ function urlOf(path: string): string {
 Deno.test("a node does not load the modules of optional features at its start", async () => {
   const loaded = await staticImportsOf("server/run.ts");
 
+  // A feature's routes are always loaded.
   assert(loaded.has(urlOf("server/backup/api/routes.ts")), "the search has not reached the features");
   assertEquals(ON_DEMAND.filter((path) => loaded.has(urlOf(path))), []);
 });

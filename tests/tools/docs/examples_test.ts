@@ -1,6 +1,7 @@
 /**
- * Runs the examples of the Raft library. counter.ts ends by printing each node's replicated count, which must be 15.
- * distributed.ts writes while two leaders fail, and then prints how many writes were lost and whether the nodes agree.
+ * Runs the examples of the Raft library. counter.ts ends by printing each node's replicated count, which must be
+ * 1 + 2 + 3 + 4 + 5 = 15. distributed.ts writes while two leaders fail, and then prints how many writes were lost and
+ * whether the nodes agree.
  *
  * @module
  */

@@ -71,6 +71,7 @@ function brokenLinks(pages: ReadonlyMap<string, string>): string[] {
 Deno.test("every relative link and anchor in the Markdown files resolves", () => {
   const pages = new Map(readPages("."));
 
+  // An empty list would pass trivially.
   assertGreater(pages.size, 10);
   assertEquals(brokenLinks(pages), []);
 });
@@ -98,6 +99,7 @@ Deno.test("every page and section that a shipped file names exists", () => {
 
   const broken = references.filter(({ page, anchor }) => anchor ? !anchors.get(page)?.has(anchor) : !anchors.has(page));
 
+  // An empty list would pass trivially.
   assertGreater(references.length, 10);
   assertEquals(broken, []);
 });

@@ -111,6 +111,7 @@ async function runPromtool(tests: readonly object[]): Promise<void> {
 const NEEDS_PROMTOOL = { ignore: !hasPrometheus() };
 
 Deno.test("the monitoring guide's check of the rules passes (needs promtool)", NEEDS_PROMTOOL, async () => {
+  // This runs the page's code block named "check", and throws if it fails.
   await outputOfScript(docBlock("docs/operate/monitoring.md#check"));
 });
 
