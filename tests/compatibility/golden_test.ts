@@ -2,6 +2,7 @@
  * Nodes of different versions must compute the same state from the same Raft log. A "feature level" numbers each change
  * of that computation. For each level, the repository has "golden" files that a build of that level wrote, and the
  * hashes of what it computed from them. These tests compare this build's results with those hashes.
+ * `withFiles()` writes recorded files into a temporary directory, and calls a function with its path.
  *
  * @module
  */
@@ -15,7 +16,7 @@ import {
   GOLDEN_CLUSTER,
   hashOfLog,
   hashOfRaftDirectory,
-  hashOfTarget as hashOfRestore,
+  hashOfTarget,
   readGolden,
   toBytes,
   withFiles,
@@ -27,6 +28,7 @@ const ADVICE = "Other builds would compute another state. Make the change depend
 
 /** The node whose Raft directory was recorded. */
 const GOLDEN_NODE_ID = 1;
+/** The upper bound is exclusive. */
 const ALL_LEVELS = numbersBetween(1, NEWEST_LEVEL.level + 1);
 
 for (const level of ALL_LEVELS) {
@@ -47,10 +49,10 @@ for (const level of ALL_LEVELS) {
   });
 
   Deno.test(`restoring a backup repository of feature level ${level} gives the recorded files`, async () => {
-    // `target` is the backup repository.
+    // `target` is the backup repository, and hashOfTarget() hashes what a restore from it produces.
     const { files, hashes } = await readGolden(level);
 
-    const hash = await withFiles(files.target, hashOfRestore);
+    const hash = await withFiles(files.target, hashOfTarget);
 
     assertEquals(hash, hashes.target);
   });
@@ -71,7 +73,7 @@ Deno.test("a restore from a backup repository of a newer format names the requir
   const text = JSON.stringify({ format: 3, since: "0.7.0" });
   const newerRepository = { ...files.target, "pgraft-target.json": { text, size: text.length } };
 
-  await assertRejects(() => withFiles(newerRepository, hashOfRestore), Error, "require pgraft 0.7.0 or later");
+  await assertRejects(() => withFiles(newerRepository, hashOfTarget), Error, "require pgraft 0.7.0 or later");
 });
 
 Deno.test("the patches that simulate the next release still apply to the source", async () => {

@@ -24,6 +24,7 @@ for (const [name, openTarget] of TARGETS) {
   Deno.test(`the fuzz target ${name} survives hostile inputs`, async (t) => {
     await using target = await openTarget();
 
+    // `ways` lists the target's vectors.
     for (const vector of target.ways) {
       await t.step(`from the vector "${vector.name}"`, async () => {
         const stateBefore = target.state();

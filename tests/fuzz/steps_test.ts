@@ -37,6 +37,6 @@ Deno.test("countSteps() detects a regular expression that backtracks", () => {
   const shortSteps = countSteps(() => quadraticPattern.test(" ".repeat(100)));
   const longSteps = countSteps(() => quadraticPattern.test(" ".repeat(400)));
 
-  // Four times the input would take four times the steps if the work were linear.
+  // Four times the input takes four times the steps if the work is linear, and 16 times if it is quadratic.
   assertGreater(longSteps, 10 * shortSteps);
 });

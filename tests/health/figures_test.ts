@@ -11,6 +11,8 @@ import { findFailedProbes, findRouterAlarms, findWithdrawals, timeUntilNotHealth
 import type { NodeSample, ProbeSample } from "./monitor.ts";
 
 const FAULT_START_MS = 1000;
+/** No router is stopped on purpose. */
+const NO_STOPS = [] as const;
 
 /** A node's status at `second`. */
 function statusAt(second: number, overrides: Partial<NodeSample>): NodeSample {
@@ -64,6 +66,7 @@ Deno.test("findRouterAlarms() counts a lasting alarm once, however many nodes re
 });
 
 Deno.test("findRouterAlarms() counts an alarm again when it returns after a pause", () => {
+  // A pause of more than 3 s separates two alarms.
   const alarms = findRouterAlarms(alarmAtSeconds([0, 1, 2, 3, 4, 30]));
 
   assertEquals(alarms.length, 2);
@@ -72,7 +75,7 @@ Deno.test("findRouterAlarms() counts an alarm again when it returns after a paus
 Deno.test("findFailedProbes() ignores a successful probe", () => {
   const probe = { router: "node2", atMs: 6, isReady: true };
 
-  assertEquals(findFailedProbes([probe], []), []);
+  assertEquals(findFailedProbes([probe], NO_STOPS), []);
 });
 
 Deno.test("findFailedProbes() excuses a failure while the router is stopped on purpose", () => {
@@ -99,7 +102,7 @@ Deno.test("findFailedProbes() reports a failure while only another router is sto
 Deno.test("findWithdrawals() reports a router at its third failed probe in a row, as a load balancer would", () => {
   const probes = [...probeTimeline("node1", "--R--R"), ...probeTimeline("node2", "R----R")];
 
-  const withdrawals = findWithdrawals(probes, []);
+  const withdrawals = findWithdrawals(probes, NO_STOPS);
 
   assertEquals(withdrawals, [{ router: "node2", atMs: 3, isReady: false }]);
 });
@@ -107,12 +110,14 @@ Deno.test("findWithdrawals() reports a router at its third failed probe in a row
 Deno.test("timeUntilNotHealthyMs() ends when the last node stops reporting Healthy", () => {
   const statuses = [...statusTimeline("node1", "HH---"), ...statusTimeline("node2", "HHH--")];
 
+  // node2 is the last, at second 3.
   assertEquals(timeUntilNotHealthyMs(statuses, FAULT_START_MS), 3000 - FAULT_START_MS);
 });
 
 Deno.test("timeUntilNotHealthyMs() includes a node's relapse to Healthy", () => {
   const statuses = [...statusTimeline("node1", "H--H-"), ...statusTimeline("node2", "H----")];
 
+  // The relapse of node1 ends at second 4.
   assertEquals(timeUntilNotHealthyMs(statuses, FAULT_START_MS), 4000 - FAULT_START_MS);
 });
 

@@ -1,7 +1,7 @@
 /**
  * Tests how the replay of an incident is judged: what pgraft's status claimed is compared with what clients observed.
  * The status claims whether the cluster is writable, how many nodes it can spare, and whether it is "Healthy", which
- * promises that clients can log in.
+ * promises that clients can log in. The replay's cluster has a primary and two standbys.
  *
  * @module
  */
@@ -94,6 +94,7 @@ Deno.test("findFalseClaims() reports the claim of a spare node with fewer than t
 });
 
 Deno.test("isHealthyDespite() is false while logins have failed for less than 15 seconds", () => {
+  // The last login is at second 30.
   const logins = loginsFailing((second) => second >= 16);
 
   assertEquals(isHealthyDespite(healthyUntil(30), logins), false);
@@ -155,7 +156,10 @@ Deno.test("contradictsHealthy() is false if the router has lost contact with the
   assertEquals(contradictsHealthy(loginFailure({ code: cannotConnectNow, isInContact: false })), false);
 });
 
-/** Two failovers, one standby that was cloned again, and the loss of all client sessions. */
+/**
+ * Two failovers, one standby that was cloned again, and the loss of all client sessions. The loss of only those on a
+ * "standby" is a smaller impact.
+ */
 const HEAVY_IMPACT = { failovers: 2, clones: 1, sessions: "all" } as const;
 
 Deno.test("findExcessImpact() accepts exactly the allowed impact", () => {

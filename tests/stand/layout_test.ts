@@ -32,6 +32,7 @@ Deno.test("parseStandLayout() reads a pg_leader.config with a comment, a variabl
   assertEquals(parse({ config }), {
     network: "10.1.2",
     raftPorts: [7001, 7002],
+    // From ENABLE_LOG.
     logLevel: "debug",
     ignored: ["MIN_TIMEOUT"],
   });
@@ -45,6 +46,7 @@ Deno.test("parseStandLayout() takes the number of nodes from --layout", () => {
 });
 
 Deno.test("parseStandLayout() rejects a --nodes that differs from --layout", () => {
+  // This layout has five nodes.
   assertThrows(() => parse({ nodes: 3, layout: "zones" }), Error, "--nodes: 3, --layout: 5");
 });
 

@@ -1,3 +1,9 @@
+/**
+ * `firstSecondAtRate(timesMs, perSecond)` finds when a workload has regained its throughput: at the first statement
+ * that `perSecond` more follow within a second.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { firstSecondAtRate } from "./regain.ts";
 
@@ -13,6 +19,7 @@ Deno.test("firstSecondAtRate() finds the start of the first second that sustains
 });
 
 Deno.test("firstSecondAtRate() ignores a burst that no further statement follows within the second", () => {
+  // Only three statements follow the first of the burst.
   const startMs = firstSecondAtRate([...SHORT_BURST, STRAGGLER, ...FOUR_PER_SECOND], 4);
 
   assertEquals(startMs, 3000);

@@ -51,12 +51,16 @@ function faultsWherePrimary(fate: Expectation["primary"]): string[] {
 
 Deno.test("enumerateFaults() blocks each link, each node's port, and that port on all nodes", () => {
   // The two standbys are interchangeable unless one is the leader, so mirror images are left out.
+  // That leaves three kinds of node, with 3 * 2 links between different kinds and one between the standbys.
+  const linksOfNodes = 3 * 2 + 1;
+  const linksOfApplication = 3;
   const setups = [
-    { port: "postgres", leader: "primary", links: 10, nodes: 3 },
-    { port: "api", leader: "primary", links: 10, nodes: 3 },
+    { port: "postgres", leader: "primary", links: linksOfNodes + linksOfApplication, nodes: 3 },
+    { port: "api", leader: "primary", links: linksOfNodes + linksOfApplication, nodes: 3 },
     // The application does not use the Raft port.
-    { port: "raft", leader: "primary", links: 7, nodes: 3 },
-    { port: "raft", leader: "other-standby", links: 12, nodes: 4 },
+    { port: "raft", leader: "primary", links: linksOfNodes, nodes: 3 },
+    // Here all four nodes differ, and each has a link to the three others.
+    { port: "raft", leader: "other-standby", links: 4 * 3, nodes: 4 },
   ];
   const onAllNodes = 1;
   const kindsOfDrop = ["new", "all"].length;

@@ -6,6 +6,9 @@
  * failover is predicted or happens, everything succeeds, and the status is Healthy. Only the router of the host
  * `application` varies.
  *
+ * `violationsOf(prediction, run)` takes what differs from that: first in the prediction, and then in the run. A router
+ * is "in contact" while the cluster hears from it.
+ *
  * @module
  */
 import { assertEquals } from "@std/assert";
@@ -202,9 +205,9 @@ Deno.test("findViolations() accepts an unreachable standby that reads avoid and 
 });
 
 Deno.test("findViolations() reports reads that wait out the 2 s connect timeout of an unreachable standby", () => {
-  const violations = violationsOf({ avoidsStandby: true }, { readMs: 2010, isHealthy: never });
+  const violations = violationsOf({ avoidsStandby: true }, { readMs: 2000 + 10, isHealthy: never });
 
-  // Only the reads from second 15 on count.
+  // Only the 19 reads from second 15 to second 33 count.
   assertEquals(violations, ["19 of 19 read-only logins through application waited or failed"]);
 });
 
