@@ -16,21 +16,17 @@ const BUCKET_A = { "backup.repository": "s3://a" };
 const BUCKET_B = { "backup.repository": "s3://b" };
 const BUCKET_C = { "backup.repository": "s3://c" };
 
-/** Prepares new credentials for the repository in `to`. `former` are those in use now. */
+/** Applies the command that prepares new credentials for the repository in `to`. `former` are those in use now. */
 function prepare(state: SetupState, change: { to: Settings; credentials: string; former: string }): SetupState {
   const { to, credentials, former } = change;
   return applySetup(state, { type: "prepare", way: locationKeyOf(to), credentials, former });
 }
 
-function credentialsFor(state: SetupState, repository: Settings): string | null {
-  return setupOf(state, repository).credentials;
-}
-
 Deno.test("prepared credentials go only to their own repository", () => {
   const state = prepare(EMPTY, { to: BUCKET_B, credentials: "B", former: "A" });
 
-  assertEquals(credentialsFor(state, BUCKET_A), "A");
-  assertEquals(credentialsFor(state, BUCKET_B), "B");
+  assertEquals(setupOf(state, BUCKET_A).credentials, "A");
+  assertEquals(setupOf(state, BUCKET_B).credentials, "B");
 });
 
 Deno.test("the credentials of an interrupted change survive the preparation of the next", () => {
@@ -38,8 +34,8 @@ Deno.test("the credentials of an interrupted change survive the preparation of t
 
   const state = prepare(interrupted, { to: BUCKET_C, credentials: "C", former: "B" });
 
-  assertEquals(credentialsFor(state, BUCKET_B), "B");
-  assertEquals(credentialsFor(state, BUCKET_C), "C");
+  assertEquals(setupOf(state, BUCKET_B).credentials, "B");
+  assertEquals(setupOf(state, BUCKET_C).credentials, "C");
 });
 
 Deno.test("prepared credentials do not go to the former endpoint of a bucket with the same name", () => {
@@ -48,8 +44,8 @@ Deno.test("prepared credentials do not go to the former endpoint of a bucket wit
 
   const state = prepare(EMPTY, { to: newEndpoint, credentials: "B", former: "A" });
 
-  assertEquals(credentialsFor(state, oldEndpoint), "A");
-  assertEquals(credentialsFor(state, newEndpoint), "B");
+  assertEquals(setupOf(state, oldEndpoint).credentials, "A");
+  assertEquals(setupOf(state, newEndpoint).credentials, "B");
 });
 
 Deno.test("a commit leaves only the new credentials", () => {
@@ -57,6 +53,7 @@ Deno.test("a commit leaves only the new credentials", () => {
 
   const state = applySetup(prepared, { type: "commit", credentials: "C" });
 
+  // `next` would hold prepared credentials, and `fallback` those that a node has shared.
   assertEquals(state, { credentials: "C", next: null, fallback: null });
 });
 
@@ -65,7 +62,7 @@ const SHARED = applySetup(EMPTY, { type: "share", credentials: "A" });
 /** Credentials in the environment would count as the node's own. */
 const WITHOUT_AWS_ENV = { ignore: Deno.env.has("AWS_ACCESS_KEY_ID") };
 
-/** Which of the cluster's credentials a node uses, depending on whether it has a file with its own. */
+/** Which of the cluster's credentials `localSetup()` gives a node, or null for none. `hasOwnFile`: it has its own. */
 async function credentialsUsed(state: SetupState, { hasOwnFile }: { hasOwnFile: boolean }): Promise<string | null> {
   const { local } = await idleNode();
   Object.assign(local.config.backup, { s3CredentialsFile: hasOwnFile ? "/own" : null });

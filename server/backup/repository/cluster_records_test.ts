@@ -1,9 +1,9 @@
 // The backup repository records the cluster's configuration and API tokens over time, so that a restore gets those of
 // its target time. Each record is stored twice. A restore tells the user what it did in notes.
 //
-// Here, the configurations 1 to 3 date from 100, 200 and 300 ms, and a token exists from 120 to 400 ms.
+// `recordHistory()` records `CONFIGS` and `TOKEN`, and `restoredAt()` restores them on a node with `LOCAL_SETTINGS`.
 
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { ArchiveDamage, type Bytes, type ObjectStore } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
@@ -13,6 +13,7 @@ import { readClusterPast, updateClusterRecords } from "./cluster_records.ts";
 import { formatNote } from "../restore/summary.ts";
 import { restoredClusterOf } from "../restore/restored_cluster.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const SETTINGS = { synchronousMode: "quorum", maximumLagBytes: 1, failoverTimeoutMs: 1, kvQuotaBytes: 1 } as const;
@@ -22,73 +23,14 @@ const LATEST = Infinity;
 const TIMES_OF_EVERY_STATE = [110, 150, 250, 350, LATEST];
 const DAMAGED = new Uint8Array();
 
-/** A store on top of `objects`, in which `DAMAGED` fails to be read. */
-function memoryStore(objects: Map<string, Bytes>): ObjectStore {
-  return {
-    create(key, bytes): Promise<"created" | "exists"> {
-      if (objects.has(key)) return Promise.resolve("exists");
-      objects.set(key, bytes);
-      return Promise.resolve("created");
-    },
-    read: (key) =>
-      objects.get(key) === DAMAGED
-        ? Promise.reject(new ArchiveDamage(`${key} is damaged`))
-        : Promise.resolve(objects.get(key) ?? null),
-    list: (folder) => Promise.resolve([...objects.keys()].map((key) => key.slice(folder.length + 1)).sort()),
-    remove: (key) => Promise.resolve(void objects.delete(key)),
-  };
-}
-
-function config(version: number, values: Partial<ConfigVersion>): ConfigVersion {
-  return {
-    version,
-    atMs: 100 * version,
-    parameters: {},
-    hba: [],
-    cluster: SETTINGS,
-    author: "",
-    comment: "",
-    ...values,
-  };
-}
-
 const CONFIGS = [
-  config(1, { hba: [TRUST_RULE], parameters: { archive_command: "send --password=x" } }),
-  config(2, { cluster: { ...SETTINGS, synchronousMode: "strict" } }),
-  config(3, { parameters: { work_mem: "7MB" } }),
+  config({ version: 1, atMs: 100, hba: [TRUST_RULE], parameters: { archive_command: "send --password=x" } }),
+  config({ version: 2, atMs: 200, cluster: { ...SETTINGS, synchronousMode: "strict" } }),
+  config({ version: 3, atMs: 300, parameters: { work_mem: "7MB" } }),
 ];
 const TOKEN: NamedToken = { name: "ci", right: "read", prefix: "", hash: "1", createdAtMs: 120, expiresAtMs: null };
 const TOKEN_REVOKED_AT_MS = 400;
-
-/** Writes the records for the cluster's state at `nowMs`. The oldest backup is from `neededFromMs`. */
-function updateRecords(
-  objects: Map<string, Bytes>,
-  { nowMs, neededFromMs = 0 }: { nowMs: number; neededFromMs?: number },
-): Promise<void> {
-  const state = {
-    configs: CONFIGS.filter(({ atMs }) => atMs <= nowMs),
-    tokens: nowMs >= TOKEN.createdAtMs && nowMs < TOKEN_REVOKED_AT_MS ? [TOKEN] : [],
-    encrypts: false,
-  };
-  return updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs, nowMs });
-}
-
-/** Returns all records. The repository is unreachable while the token and the versions 2 and 3 are created. */
-async function recordHistory(): Promise<Map<string, Bytes>> {
-  const objects = new Map<string, Bytes>();
-  for (const nowMs of [110, 350, 400]) await updateRecords(objects, { nowMs });
-  return objects;
-}
-
-/** The cluster that a restore to `atMs` creates. `flags` names the settings that were given on the command line. */
-async function restoredAt(objects: Map<string, Bytes>, atMs: number, flags: string[] = []): Promise<
-  ReturnType<typeof restoredClusterOf>
-> {
-  const past = await readClusterPast(memoryStore(objects), atMs);
-  // The settings of the node on which the restore runs.
-  const local = { parameters: { work_mem: "1MB" }, hba: [TRUST_RULE], cluster: SETTINGS };
-  return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, local, encrypts: false, backupTexts: {}, flags });
-}
+const LOCAL_SETTINGS = { parameters: { work_mem: "1MB" }, hba: [TRUST_RULE], cluster: SETTINGS };
 
 const RESTORES = [
   {
@@ -129,23 +71,29 @@ for (const { name, atMs, expected } of RESTORES) {
 Deno.test("flags override the recorded settings of a restored cluster", async () => {
   const objects = await recordHistory();
 
+  // Configuration 3 has work_mem = 7MB, and no pg_hba rule.
   const { cluster } = await restoredAt(objects, 350, ["postgresql.parameters.work_mem", "postgresql.hba.open"]);
 
   // A restored cluster must not write to the archive of its original, so archive_mode is off.
-  assertEquals(cluster.parameters, { archive_mode: "off", work_mem: "1MB" });
-  assertEquals(cluster.hba, [TRUST_RULE]);
+  assertEquals(cluster.parameters, { archive_mode: "off", work_mem: LOCAL_SETTINGS.parameters.work_mem });
+  assertEquals(cluster.hba, LOCAL_SETTINGS.hba);
 });
 
 Deno.test("unencrypted records do not contain the password of an archive_command", async () => {
   const objects = await recordHistory();
 
+  // Configuration 1 has "--password=x".
   assert(!Buffer.concat([...objects.values()]).includes("password"));
 });
 
 Deno.test("a restored cluster does not inherit router.public_host, and a note says so", async () => {
   const objects = new Map<string, Bytes>();
   const shared = { "router.public_host": "db.example.com", "router.max_lag": "1MB" };
-  const state = { configs: [config(1, { cluster: { ...SETTINGS, shared } })], tokens: [], encrypts: false };
+  const state = {
+    configs: [config({ version: 1, atMs: 100, cluster: { ...SETTINGS, shared } })],
+    tokens: [],
+    encrypts: false,
+  };
   await updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs: 0, nowMs: 110 });
 
   const { cluster, notes } = await restoredAt(objects, LATEST);
@@ -154,25 +102,12 @@ Deno.test("a restored cluster does not inherit router.public_host, and a note sa
   assertStringIncludes(notes.map(formatNote).join(), "router.public_host=db.example.com");
 });
 
-function without(objects: Map<string, Bytes>, keys: string[]): Map<string, Bytes> {
-  return new Map([...objects].filter(([key]) => !keys.includes(key)));
-}
+const HARMS = [
+  { harm: "lost", harmed: without, warning: /^Warning: A configuration .* is missing from the archive/ },
+  { harm: "damaged", harmed: withDamaged, warning: /^Warning: \S+ is damaged/ },
+];
 
-function withDamaged(objects: Map<string, Bytes>, keys: string[]): Map<string, Bytes> {
-  return new Map([...objects].map(([key, bytes]) => [key, keys.includes(key) ? DAMAGED : bytes]));
-}
-
-/** The keys of both copies of the record of configuration 2, which contain its time. */
-function keysOfConfig2(objects: Map<string, Bytes>): string[] {
-  return [...objects.keys()].filter((key) => key.includes("-200."));
-}
-
-async function notesAt(objects: Map<string, Bytes>, atMs: number): Promise<string> {
-  const { notes } = await restoredAt(objects, atMs);
-  return notes.map(formatNote).join("\n");
-}
-
-for (const [harm, harmed] of Object.entries({ lost: without, damaged: withDamaged })) {
+for (const { harm, harmed, warning } of HARMS) {
   Deno.test(`a restore is not affected by any single ${harm} copy of a record`, async () => {
     const intact = await recordHistory();
 
@@ -188,12 +123,16 @@ for (const [harm, harmed] of Object.entries({ lost: without, damaged: withDamage
 
     const notes = await notesAt(harmed(intact, keysOfConfig2(intact)), 250);
 
+    assertMatch(notes, warning);
     await assertWording(t, notes);
   });
 }
 
 Deno.test("a restore warns if all records are lost", async (t) => {
-  await assertWording(t, await notesAt(new Map(), 250));
+  const notes = await notesAt(new Map(), 250);
+
+  assertStringIncludes(notes, "Warning: The cluster configuration for that time is missing");
+  await assertWording(t, notes);
 });
 
 Deno.test("a lost copy of a record is rewritten", async () => {
@@ -212,7 +151,7 @@ Deno.test("records are removed once the oldest backup does not need them", async
 
   await updateRecords(objects, { nowMs: 500, neededFromMs: 250 });
 
-  assertEquals(objects.size, 2 * 3, "two copies of the record that applied at 250 ms, and of two later ones");
+  assertEquals(objects.size, 2 * 3, "two copies each of configuration 2, configuration 3 and the revocation");
   const { cluster } = await restoredAt(objects, 250);
   assertEquals(cluster.cluster.synchronousMode, "strict");
 });
@@ -224,5 +163,75 @@ Deno.test("the current state is recorded again if all records are damaged", asyn
 
   await updateRecords(objects, { nowMs: 600, neededFromMs: 250 });
 
-  await assertWording(t, await notesAt(objects, LATEST));
+  const notes = await notesAt(objects, LATEST);
+  assertMatch(notes, /^Restored version 3 of the configuration/);
+  await assertWording(t, notes);
 });
+
+/** A store on top of `objects`, in which `DAMAGED` fails to be read. */
+function memoryStore(objects: Map<string, Bytes>): ObjectStore {
+  return {
+    create(key, bytes): Promise<"created" | "exists"> {
+      if (objects.has(key)) return Promise.resolve("exists");
+      objects.set(key, bytes);
+      return Promise.resolve("created");
+    },
+    read: (key) =>
+      objects.get(key) === DAMAGED
+        ? Promise.reject(new ArchiveDamage(`${key} is damaged`))
+        : Promise.resolve(objects.get(key) ?? null),
+    list: (folder) => Promise.resolve([...objects.keys()].map((key) => key.slice(folder.length + 1)).sort()),
+    remove: (key) => Promise.resolve(void objects.delete(key)),
+  };
+}
+
+function config(values: Pick<ConfigVersion, "version" | "atMs"> & Partial<ConfigVersion>): ConfigVersion {
+  return { parameters: {}, hba: [], cluster: SETTINGS, author: "", comment: "", ...values };
+}
+
+/** Writes the records for the cluster's state at `nowMs`. The oldest backup is from `neededFromMs`. */
+function updateRecords(
+  objects: Map<string, Bytes>,
+  { nowMs, neededFromMs = 0 }: { nowMs: number; neededFromMs?: number },
+): Promise<void> {
+  const state = {
+    configs: CONFIGS.filter(({ atMs }) => atMs <= nowMs),
+    tokens: nowMs >= TOKEN.createdAtMs && nowMs < TOKEN_REVOKED_AT_MS ? [TOKEN] : [],
+    encrypts: false,
+  };
+  return updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs, nowMs });
+}
+
+/** Returns all records. The update at 350 ms has to catch up on the token and on the versions 2 and 3. */
+async function recordHistory(): Promise<Map<string, Bytes>> {
+  const objects = new Map<string, Bytes>();
+  for (const nowMs of [110, 350, 400]) await updateRecords(objects, { nowMs });
+  return objects;
+}
+
+/** The cluster that a restore to `atMs` creates. `flags` names the settings that were given on the command line. */
+async function restoredAt(objects: Map<string, Bytes>, atMs: number, flags: string[] = []): Promise<
+  ReturnType<typeof restoredClusterOf>
+> {
+  const past = await readClusterPast(memoryStore(objects), atMs);
+  const ofBackup = CONFIGS[0] ?? null;
+  return restoredClusterOf({ past, ofBackup, local: LOCAL_SETTINGS, encrypts: false, backupTexts: {}, flags });
+}
+
+function without(objects: Map<string, Bytes>, keys: string[]): Map<string, Bytes> {
+  return new Map([...objects].filter(([key]) => !keys.includes(key)));
+}
+
+function withDamaged(objects: Map<string, Bytes>, keys: string[]): Map<string, Bytes> {
+  return new Map([...objects].map(([key, bytes]) => [key, keys.includes(key) ? DAMAGED : bytes]));
+}
+
+/** The keys of both copies of the record of configuration 2, which contain its time. */
+function keysOfConfig2(objects: Map<string, Bytes>): string[] {
+  return [...objects.keys()].filter((key) => key.includes("-200."));
+}
+
+async function notesAt(objects: Map<string, Bytes>, atMs: number): Promise<string> {
+  const { notes } = await restoredAt(objects, atMs);
+  return notes.map(formatNote).join("\n");
+}

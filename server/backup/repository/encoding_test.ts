@@ -108,6 +108,7 @@ for (const [mode, { compress, encrypts }] of Object.entries(MODES)) {
   Deno.test(`a modified object is rejected (${mode})`, async () => {
     const intact = await encode(TEXT, encoding);
 
+    // Each byte inverted, then a single bit of the first byte flipped, then all bytes zeroed.
     for (const [offset, byte] of intact.entries()) {
       await assertRejectedAsForged(intact.with(offset, byte ^ 0xff), encoding);
     }
@@ -129,14 +130,15 @@ for (const [mode, { compress, encrypts }] of Object.entries(MODES)) {
   });
 }
 
-// A reader's last key is its current one, and the others are retired. `waivers` are the flags of a restore. A running
-// node has none, so its errors suggest no flags.
+// The objects below were written with `KEY`. A reader's last key is its current one, and the others are retired.
+// `waivers` says which checks the user has turned off with the flags of a restore. A running node has no such flags, so
+// its errors suggest none.
 
 const NO_FLAGS = { oldKeys: false, unverified: false };
 const OLD_KEYS_FLAG = { ...NO_FLAGS, oldKeys: true };
 const UNVERIFIED_FLAG = { ...NO_FLAGS, unverified: true };
-const UNENCRYPTED = await encode(TEXT, encodingOf({ encrypts: false }));
-const ENCRYPTED = await encode(TEXT, encodingOf({ encrypts: true }));
+const UNENCRYPTED = await encode(TEXT, encodingOf({ keys: [KEY], encrypts: false }));
+const ENCRYPTED = await encode(TEXT, encodingOf({ keys: [KEY], encrypts: true }));
 
 async function readError(stored: Bytes, reader: Partial<Protection>): Promise<string> {
   return messageOf(await assertRejects(() => decode(stored, encodingOf(reader))));
@@ -178,7 +180,8 @@ Deno.test("--old-keys accepts a retired key", async () => {
 });
 
 Deno.test("a timeline's history is accepted with a retired key", async () => {
-  const stored = await encode(TEXT, encodingOf({ encrypts: true }), "a/history/1");
+  // A history only refers to other objects, and those are authenticated themselves.
+  const stored = await encode(TEXT, encodingOf({ keys: [KEY], encrypts: true }), "a/history/1");
 
   assertEquals(await decode(stored, encodingOf({ keys: [KEY, OTHER_KEY] }), "a/history/1"), TEXT);
 });

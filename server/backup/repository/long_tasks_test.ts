@@ -29,10 +29,12 @@ import type { RunLongTask } from "./long_tasks.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
 const SETTINGS = { compress: true, workers: 1 } as NodeConfig["backup"];
+/** The archive "a", which is the repository's folder for one cluster. It lists the backup 0. */
 const ARCHIVE = sampleArchive();
-/** What pg_backup_stop() returns. */
+/** What pg_backup_stop() returns. The values are arbitrary. */
 const BACKUP_END = { endLsn: 2, endedAtMs: 3, hasChangedDatabases: false, label: "label" };
 const MINUTE_MS = 60_000;
+/** A part's name is its number, as eight hexadecimal digits. */
 const FIRST_PART = "00000000";
 
 interface WorkerFixture {
@@ -44,61 +46,12 @@ interface WorkerFixture {
   /** Backs up the files a and b as backup 1. The worker calls `atStop` back where it would call pg_backup_stop(). */
   backUp(atStop?: () => unknown): Promise<{ readonly manifestDigest: string }>;
   cancel(reason: Error): void;
+  /** Retires the current key in favor of a new one. */
   rotateKey(): void;
   signalWorker(signal: Deno.Signal): void;
   workerEnded(): Promise<void>;
   /** The bytes that the worker has reported as written. */
   storedBytes(): number;
-}
-
-async function withWorker(test: (fixture: WorkerFixture) => Promise<void>, clock?: Clock): Promise<void> {
-  const root = await Deno.makeTempDir();
-  await using stack = new AsyncDisposableStack();
-  stack.defer(() => Deno.remove(root, { recursive: true }));
-  const dataDir = join(root, "data");
-  const pidFile = join(root, "pid");
-  // This file marks the directory as a repository.
-  await Deno.writeTextFile(join(root, "pgraft-target.json"), "");
-  await Deno.mkdir(dataDir);
-  for (const name of ["a", "b"]) await Deno.writeTextFile(join(dataDir, name), name);
-
-  const { signal } = new AbortController();
-  // The shell records the worker's PID, so that tests can signal it.
-  const command = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', pidFile, Deno.execPath(), ...RUN_PGRAFT];
-  const pool = new WorkerPool(root, SETTINGS, signal, command, clock);
-  stack.defer(() => pool.ended());
-  stack.defer(pool.close);
-
-  let protection: Protection = { keys: [generateBackupKey()], encrypts: true, waivers: null };
-  const encoding = { compress: true, envelopes: new Envelopes(() => protection) };
-  const refuse = (): Promise<never> => Promise.reject(new Error("The task ran in the parent"));
-  const cancellation = new AbortController();
-  let storedBytes = 0;
-  const { run } = pool.storeFor({ create: refuse, read: refuse, list: refuse, remove: refuse }, {
-    archive: ARCHIVE.id,
-    protection: () => protection,
-    retry: { signal: cancellation.signal, onProgress: () => {} },
-    onStored: (bytes) => storedBytes += bytes,
-  });
-  const source = { id: "1", dataDir, secretPaths: [], parent: null, maxRate: 0, major: 18, superuser: "postgres" };
-  const server = { config: null, startLsn: 1, hasChecksums: false, databases: {}, databaseNames: {} };
-  await test({
-    root,
-    store: storeOfArchive(withEncoding(createDirectoryStore(root, signal), encoding), ARCHIVE.id),
-    run,
-    backUp(atStop): ReturnType<WorkerFixture["backUp"]> {
-      const stop = async (): Promise<typeof BACKUP_END> => {
-        await atStop?.();
-        return BACKUP_END;
-      };
-      return run("store_backup_files", { ...source, ...server, stop });
-    },
-    cancel: (reason) => cancellation.abort(reason),
-    rotateKey: () => protection = { ...protection, keys: [...protection.keys, generateBackupKey()] },
-    signalWorker: (name) => sendSignal(Number(Deno.readTextFileSync(pidFile)), name),
-    workerEnded: () => pool.ended(),
-    storedBytes: () => storedBytes,
-  });
 }
 
 Deno.test("a worker stores a backup with its manifest", () =>
@@ -175,13 +128,14 @@ function jobContext(run: RunLongTask, onBegin: () => void): JobContext {
   } as unknown as JobContext;
 }
 
-Deno.test("a test restore whose worker is killed does not count as evidence against the backups", () =>
+Deno.test("a test restore whose worker is killed does not blame the backups", () =>
   withWorker(async ({ run, signalWorker }) => {
     const context = jobContext(run, () => signalWorker("SIGKILL"));
     const task = { kind: "test", backup: null, isScheduled: true } as TestTask;
 
     const error = await assertRejects(() => testRestore(context, task), Error, "SIGKILL");
 
+    // This class of error would mean that a backup could not be restored.
     assert(!(error instanceof TestRestoreFailure));
   }));
 
@@ -197,7 +151,7 @@ Deno.test("a long task may take more than three minutes while its worker respond
     const defects = await run("find_defects", { currentArchive });
 
     assertEquals(defects, []);
-    assertEquals(clock.nowMs(), 4 * MINUTE_MS);
+    assertEquals(clock.nowMs(), 2 * 2 * MINUTE_MS);
   }, clock);
 });
 
@@ -213,7 +167,9 @@ Deno.test("a worker that is frozen for three minutes is killed", async () => {
   }, clock);
 });
 
-/** All WAL of the archive, as the parent reads it from pg_wal. */
+// An audit checks the archive, and uploads missing WAL again if the node still has it.
+
+/** All WAL of the archive, as the parent reads it from pg_wal. The content is arbitrary. */
 const WAL = new Uint8Array(ARCHIVE.position.lsn).fill(7);
 const FULL_AUDIT = { archive: ARCHIVE, readWal: (): Promise<Bytes> => Promise.resolve(WAL), depth: "full" } as const;
 
@@ -249,9 +205,61 @@ async function loggedDuring(action: () => Promise<unknown>): Promise<string> {
 Deno.test("a worker logs through its parent", () =>
   withWorker(async ({ root, store, run }) => {
     await addArchiveWithoutWal(store);
+    // The worker logs a warning about a file that pgraft has not created.
     await Deno.writeTextFile(join(root, "a/base/0/stranger"), "");
 
     const log = await loggedDuring(() => run("audit", FULL_AUDIT));
 
     assertStringIncludes(log, REPOSITORY.foreignObject);
   }));
+
+/** Runs a test with a pool of one worker, an empty repository in `root`, and a data directory with two files. */
+async function withWorker(test: (fixture: WorkerFixture) => Promise<void>, clock?: Clock): Promise<void> {
+  const root = await Deno.makeTempDir();
+  await using stack = new AsyncDisposableStack();
+  stack.defer(() => Deno.remove(root, { recursive: true }));
+  const dataDir = join(root, "data");
+  const pidFile = join(root, "pid");
+  // This file marks the directory as a repository.
+  await Deno.writeTextFile(join(root, "pgraft-target.json"), "");
+  await Deno.mkdir(dataDir);
+  for (const name of ["a", "b"]) await Deno.writeTextFile(join(dataDir, name), name);
+
+  const { signal } = new AbortController();
+  // The shell records the worker's PID, so that tests can signal it.
+  const command = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', pidFile, Deno.execPath(), ...RUN_PGRAFT];
+  const pool = new WorkerPool(root, SETTINGS, signal, command, clock);
+  stack.defer(() => pool.ended());
+  stack.defer(pool.close);
+
+  let protection: Protection = { keys: [generateBackupKey()], encrypts: true, waivers: null };
+  const encoding = { compress: true, envelopes: new Envelopes(() => protection) };
+  const refuse = (): Promise<never> => Promise.reject(new Error("The task ran in the parent"));
+  const cancellation = new AbortController();
+  let storedBytes = 0;
+  const { run } = pool.storeFor({ create: refuse, read: refuse, list: refuse, remove: refuse }, {
+    archive: ARCHIVE.id,
+    protection: () => protection,
+    retry: { signal: cancellation.signal, onProgress: () => {} },
+    onStored: (bytes) => storedBytes += bytes,
+  });
+  const source = { id: "1", dataDir, secretPaths: [], parent: null, maxRate: 0, major: 18, superuser: "postgres" };
+  const server = { config: null, startLsn: 1, hasChecksums: false, databases: {}, databaseNames: {} };
+  await test({
+    root,
+    store: storeOfArchive(withEncoding(createDirectoryStore(root, signal), encoding), ARCHIVE.id),
+    run,
+    backUp(atStop): ReturnType<WorkerFixture["backUp"]> {
+      const stop = async (): Promise<typeof BACKUP_END> => {
+        await atStop?.();
+        return BACKUP_END;
+      };
+      return run("store_backup_files", { ...source, ...server, stop });
+    },
+    cancel: (reason) => cancellation.abort(reason),
+    rotateKey: () => protection = { ...protection, keys: [...protection.keys, generateBackupKey()] },
+    signalWorker: (name) => sendSignal(Number(Deno.readTextFileSync(pidFile)), name),
+    workerEnded: () => pool.ended(),
+    storedBytes: () => storedBytes,
+  });
+}

@@ -1,6 +1,8 @@
-// The monitor checks a node's access to the backup repository, and reports problems to the cluster. A marker file tells
-// the repository from an empty mount point. Here, the repository is a directory, and the cluster's archive in it is
-// "a".
+// The monitor checks a node's access to the backup repository, and reports problems to the cluster. Here, the
+// repository is a directory, and the cluster's backups and WAL (its archive) are in the folder "a".
+//
+// The "marker" is a file with the repository's ID. It tells the repository from an empty mount point. The cluster
+// remembers that ID in `archive.marker`.
 
 import { assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import { listNames, pathExists } from "../../../base/mod.ts";
@@ -30,42 +32,21 @@ import { accessRepository, createRepositoryMarker } from "./repository.ts";
 const MARKER = "pgraft-target.json";
 /** The folder in which objects are written before they get their names. */
 const DRAFTS = ".drafts";
+/** The advice in the error for a directory without a marker. */
 const NOT_MOUNTED = "mount it";
+/** The cluster's keys, with which its objects are authenticated. */
 const KEYS = [generateBackupKey()];
 
 interface Fixture {
   readonly root: string;
   readonly monitor: RepositoryMonitor;
+  /** What the cluster knows about its archive. Its path, `target`, is `root`. */
   readonly archive: WalArchive;
   /** The problems that the cluster knows of, as one text. */
   problems(): string;
 }
 
-/** Runs a test with the monitor of a newly started node, and a repository that has only its marker. */
-async function withMonitor(run: (fixture: Fixture) => Promise<void>): Promise<void> {
-  const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
-  try {
-    const { local, sql } = await idleNode([`--backup-repository=${root}`, "--cluster-name=shop"]);
-    using access = await accessRepository(root, local.config.backup, local.signal);
-    await createRepositoryMarker(access, "shop");
-    const archive = sampleArchive({ target: root, marker: (await openAsWriter(root, KEYS)).marker });
-    let state: ArchiveState = { ...NO_ARCHIVE, keys: KEYS, archive };
-    const ha = Object.assign(sql.context.ha, { confirm: () => Promise.resolve() });
-    // Commands are applied at once, in place of Raft.
-    const member = Object.assign(new BackupMember(ha, {} as LocalPostgres), {
-      state: () => state,
-      propose(command: ArchiveCommand): Promise<void> {
-        ({ state } = applyArchiveCommand(state, command, { index: 1, openEpoch: 2 }));
-        return Promise.resolve();
-      },
-    });
-    const problems = (): string => repositoryProblems(state, [local.id], (id) => `node ${id}`).join();
-    await run({ root, monitor: new RepositoryMonitor(member), archive, problems });
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
-}
-
+/** Any of these, written with the cluster's key, proves that the directory is the repository. */
 const OBJECTS_OF_ARCHIVE = {
   "identity": `${ARCHIVES_FOLDER}/a`,
   "timeline history": "a/history/00000002",
@@ -98,6 +79,8 @@ Deno.test("a lost marker is not rewritten for an object with a foreign key", () 
     assertEquals(await pathExists(`${root}/${MARKER}`), false);
   }));
 
+// The node's repository is a copy if it has the archive's marker, while the cluster has the archive somewhere else.
+
 Deno.test("the repository is no copy if it is where the cluster has its archive", () =>
   withMonitor(async ({ monitor, archive }) => {
     await monitor.run();
@@ -105,7 +88,6 @@ Deno.test("the repository is no copy if it is where the cluster has its archive"
     assertEquals(monitor.copyOf(archive), null);
   }));
 
-// The node's repository is a copy if it has the archive's marker, while the cluster has the archive somewhere else.
 const OTHER_LOCATIONS = { path: { target: "/old" }, endpoint: { endpoint: "https://old.example" } };
 
 for (const [name, location] of Object.entries(OTHER_LOCATIONS)) {
@@ -116,12 +98,13 @@ for (const [name, location] of Object.entries(OTHER_LOCATIONS)) {
       await monitor.run();
 
       assertEquals(monitor.copyOf(archiveElsewhere)?.location.target, root);
+      // require() opens the repository for archiving, whereas requireAnyLocation() is enough for reading.
       await assertRejects(() => monitor.require(archiveElsewhere), Error, "has not been moved");
       await monitor.requireAnyLocation(archiveElsewhere);
     }));
 }
 
-/** Makes the creation of objects fail, even for root. */
+/** Puts a file in place of the folder for drafts, so that the creation of objects fails even for root. */
 async function makeUnwritable(root: string): Promise<void> {
   await Deno.remove(`${root}/${DRAFTS}`);
   await Deno.writeTextFile(`${root}/${DRAFTS}`, "");
@@ -191,3 +174,28 @@ Deno.test("createRepositoryMarker() does not restore an archive's marker in an u
 
     await assertHasNoObjects(root);
   }));
+
+/** Runs a test with the monitor of a newly started node, and a repository that has only its marker. */
+async function withMonitor(run: (fixture: Fixture) => Promise<void>): Promise<void> {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
+  try {
+    const { local, sql } = await idleNode([`--backup-repository=${root}`, "--cluster-name=shop"]);
+    using access = await accessRepository(root, local.config.backup, local.signal);
+    await createRepositoryMarker(access, "shop");
+    const archive = sampleArchive({ target: root, marker: (await openAsWriter(root, KEYS)).marker });
+    let state: ArchiveState = { ...NO_ARCHIVE, keys: KEYS, archive };
+    const ha = Object.assign(sql.context.ha, { confirm: () => Promise.resolve() });
+    // Commands are applied at once, in place of Raft.
+    const member = Object.assign(new BackupMember(ha, {} as LocalPostgres), {
+      state: () => state,
+      propose(command: ArchiveCommand): Promise<void> {
+        ({ state } = applyArchiveCommand(state, command, { index: 1, openEpoch: 2 }));
+        return Promise.resolve();
+      },
+    });
+    const problems = (): string => repositoryProblems(state, [local.id], (id) => `node ${id}`).join();
+    await run({ root, monitor: new RepositoryMonitor(member), archive, problems });
+  } finally {
+    await Deno.remove(root, { recursive: true });
+  }
+}

@@ -178,6 +178,7 @@ testRepository("a node does not take an empty directory for the repository of it
 });
 
 testRepository("a repository with an incomplete marker is rejected", async ({ name, raw }) => {
+  // The format is the current one, but `id` and `cluster` are missing.
   await createJsonObject(raw, MARKER, { format: 2 });
 
   await assertRejects(() => openAsWriter(name, KEYS), Error, "is corrupted");
@@ -226,10 +227,13 @@ testRepository("probeRepository() rejects storage that does not list a new objec
   await assertNoProbeIsLeft(access);
 });
 
-/**
- * Adds an archive with WAL up to LSN 4096 on day 5, and more WAL after a missing segment. The backup of day N has the
- * ID "N", takes a minute, and ends at LSN 100 * N + 20. Day 0 is 2027-01-03.
- */
+// Times are given in days: `backupDay(0)` is 2027-01-03 at 02:00. The backup of day N has the ID "N", starts at
+// `backupDay(N)`, and takes a minute.
+
+/** The WAL of every archive below. It has a gap from LSN 4096, which PostgreSQL writes as 0/1000. */
+const WAL_BEFORE_GAP = { timeline: 2, startLsn: 0, endLsn: 4096, atMs: backupDay(5) };
+const WAL_AFTER_GAP = { timeline: 2, startLsn: 8192, endLsn: 12288, atMs: backupDay(9) };
+
 async function addArchive(
   repository: BackupRepository,
   id: string,
@@ -239,19 +243,13 @@ async function addArchive(
   const store = repository.archive(id);
   await createArchiveMetadata(store, archive);
   for (const day of backupDays) await addSampleBackup(store, archive, sampleBackup(day));
-  await addSampleWal(store, { timeline: 2, startLsn: 0, endLsn: 4096, atMs: backupDay(5) });
-  await addSampleWal(store, { timeline: 2, startLsn: 8192, endLsn: 12288, atMs: backupDay(9) });
-}
-
-/** Initializes a repository with the archive "a", which has the backups 1 and 3. */
-async function initializeWithArchive(access: RepositoryAccess): Promise<BackupRepository> {
-  const repository = await initialize(access);
-  await addArchive(repository, "a", { backupDays: [1, 3] });
-  return repository;
+  for (const wal of [WAL_BEFORE_GAP, WAL_AFTER_GAP]) await addSampleWal(store, wal);
 }
 
 const LATEST = { kind: "latest" } as const;
+/** A restore without any flags. */
 const STRICT_CHOICE = { to: LATEST, archive: null, from: null, oldKeys: false, unverified: false };
+/** The error offers the times from the end of backup 1 to the last WAL before the gap, on day 5. */
 const OFFERS_WINDOW = /Available recovery windows:\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
 
 /** Plans a restore that may stop at missing WAL. Returns what the user is told: the plan's notes, or the error. */
@@ -274,6 +272,7 @@ testRepository(
   },
 );
 
+/** Each target is looked up in an archive with the backups 1 and 3. */
 const TARGETS: { name: string; to: RestoreTarget; expected: RegExp }[] = [
   {
     name: "picks the newest backup for the latest state",
@@ -292,10 +291,14 @@ const TARGETS: { name: string; to: RestoreTarget; expected: RegExp }[] = [
   },
   {
     name: "accepts the time of the last WAL before a gap",
-    to: { kind: "time", atMs: backupDay(5) },
+    to: { kind: "time", atMs: WAL_BEFORE_GAP.atMs },
     expected: /^Backup 3 /,
   },
-  { name: "refuses a time in a gap of the WAL", to: { kind: "time", atMs: backupDay(5) + 1 }, expected: OFFERS_WINDOW },
+  {
+    name: "refuses a time in a gap of the WAL",
+    to: { kind: "time", atMs: WAL_BEFORE_GAP.atMs + 1 },
+    expected: OFFERS_WINDOW,
+  },
   {
     name: "skips a backup that ends after the target LSN",
     to: { kind: "lsn", lsn: sampleBackup(3).endLsn - 1 },
@@ -308,33 +311,41 @@ const TARGETS: { name: string; to: RestoreTarget; expected: RegExp }[] = [
 
 for (const { name, to, expected } of TARGETS) {
   testRepository(`findRestorePlan() ${name}`, async (access) => {
-    await initializeWithArchive(access);
+    await addArchive(await initialize(access), "a", { backupDays: [1, 3] });
 
     assertMatch(await outcomeOf(access, to), expected);
   });
 }
 
 testRepository("findRestorePlan() does not suggest an older backup from an unrelated timeline", async (access) => {
-  const repository = await initializeWithArchive(access);
+  const repository = await initialize(access);
+  await addArchive(repository, "a", { backupDays: [1, 3] });
   await addSampleBackup(repository.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
 
+  // Backup 3 is chosen. The next older one is backup 2, but the WAL of timeline 2 does not continue it.
   assertMatch(await outcomeOf(access, LATEST), /--from 1 to start from an older backup/);
 });
 
 testRepository("findRestorePlan() lists the archives if there are several", async (access) => {
-  await addArchive(await initializeWithArchive(access), "b", { backupDays: [4] });
+  const repository = await initialize(access);
+  await addArchive(repository, "a", { backupDays: [1, 3] });
+  await addArchive(repository, "b", { backupDays: [4] });
 
   assertMatch(await outcomeOf(access, LATEST), /several archives.*\n {2}archive a[^]*\n {2}archive b/);
 });
 
 testRepository("findRestorePlan() mentions a newer archive than the chosen one", async (access) => {
-  await addArchive(await initializeWithArchive(access), "b", { backupDays: [4] });
+  const repository = await initialize(access);
+  await addArchive(repository, "a", { backupDays: [1, 3] });
+  await addArchive(repository, "b", { backupDays: [4] });
 
   assertMatch(await outcomeOf(access, LATEST, { archive: "a" }), /newer archive b is not used/);
 });
 
 testRepository("findRestorePlan() lists the archives if the chosen one does not exist", async (access) => {
-  await addArchive(await initializeWithArchive(access), "b", { backupDays: [4] });
+  const repository = await initialize(access);
+  await addArchive(repository, "a", { backupDays: [1, 3] });
+  await addArchive(repository, "b", { backupDays: [4] });
 
   assertMatch(
     await outcomeOf(access, LATEST, { archive: "c" }),
@@ -343,7 +354,9 @@ testRepository("findRestorePlan() lists the archives if the chosen one does not 
 });
 
 testRepository("findRestorePlan() skips a backup with an unknown key, and says so", async (access) => {
-  await addArchive(await initializeWithArchive(access), "b", { backupDays: [4] });
+  const repository = await initialize(access);
+  await addArchive(repository, "a", { backupDays: [1, 3] });
+  await addArchive(repository, "b", { backupDays: [4] });
   const forger = await openAsWriter(access.name, [generateBackupKey()]);
   await createJsonObject(forger.archive("b"), "catalog/5", sampleBackup(5));
 
@@ -351,7 +364,7 @@ testRepository("findRestorePlan() skips a backup with an unknown key, and says s
 });
 
 testRepository("findRestorePlan() asks for a choice even if the other archive has an unknown key", async (access) => {
-  await initializeWithArchive(access);
+  await addArchive(await initialize(access), "a", { backupDays: [1, 3] });
   const forger = await openAsWriter(access.name, [generateBackupKey()]);
   await addArchive(forger, "c", { backupDays: [4] });
 
@@ -408,6 +421,7 @@ async function readReachAsSurvivor(
 }
 
 testRepository("readArchiveReach() reports a repository of a newer format instead of reading it", async (access) => {
+  // This version writes format 2. `since` is the version that has introduced a format.
   await createJsonObject(access.raw, MARKER, { format: 3, since: "0.7.0" });
   await access.raw.create(`${ARCHIVES_FOLDER}/0`, Uint8Array.of(1));
 
@@ -416,7 +430,9 @@ testRepository("readArchiveReach() reports a repository of a newer format instea
   assertMatch(JSON.stringify(reach), /require pgraft 0\.7\.0 or later/);
 });
 
-// The survivor's own archive is "b". A successor shows that its cluster has continued elsewhere. IDs grow with time.
+// The survivor's own archive is "b". Its successor is an archive in which the same cluster has continued without it.
+// IDs grow with time. `origin` is the archive that a cluster wrote before. The survivor's cluster was bootstrapped on
+// day 0, as were those of the other archives unless they say otherwise.
 const OTHER_ARCHIVES: { name: string; other: Partial<WalArchive>; keys?: typeof KEYS; successor: string | null }[] = [
   { name: "takes a later archive for the successor", other: { id: "c" }, successor: "c" },
   {

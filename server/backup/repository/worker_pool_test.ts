@@ -18,6 +18,7 @@ const SETTINGS = { compress: true, workers: 1 } as NodeConfig["backup"];
 const PROTECTION: Protection = { keys: [generateBackupKey()], encrypts: true, waivers: null };
 const MB = 1024 * 1024;
 
+/** Runs pgraft from its sources. */
 const WORKER_COMMAND = [Deno.execPath(), ...RUN_PGRAFT];
 const FAILING_COMMAND = ["false"];
 const { signal } = new AbortController();
@@ -56,7 +57,7 @@ async function withPool(command: string[], run: (fixture: PoolFixture) => Promis
   await run({ root, store, storedBytes });
 }
 
-/** Bytes that compress well, but that show any shift. */
+/** Mostly zeros, which compress well. The other bytes depend on their offset, so that they show any shift. */
 function sampleContent(size: number): Uint8Array<ArrayBuffer> {
   const content = new Uint8Array(size);
   for (let offset = 0; offset < size; offset += 1000) content[offset] = offset % 251;
@@ -91,6 +92,7 @@ const RUNNERS = [
 for (const { name, command, writer } of RUNNERS) {
   Deno.test(`${name} stores a WAL object that reads back the same`, () =>
     withPool(command, async (pool) => {
+      // A smaller object would not be sent to a worker.
       const content = sampleContent(MB);
 
       const result = await pool.store.create("wal/1", content);
@@ -112,7 +114,7 @@ for (const { name, command, writer } of RUNNERS) {
 
   Deno.test(`${name} backs up files that have changed since they were listed`, () =>
     withPool(command, async (pool) => {
-      // Both were listed as empty. One has grown to need two parts, and the other is gone.
+      // Both were listed as empty. One has grown beyond the 16 MB that a part can hold, and the other is gone.
       const listed = ["grown", "gone"].map((path) => ({ path, offset: 0, end: null, knownBytes: 0 }));
       const content = sampleContent(18 * MB);
       await Deno.writeFile(join(pool.root, "grown"), content);

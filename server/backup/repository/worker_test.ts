@@ -9,44 +9,8 @@ import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { generateBackupKey } from "../key_files.ts";
 import { readFrames, sendFrame, WORKER_COMMAND, type WorkerReply } from "./worker_protocol.ts";
 
+/** An arbitrary number, which the worker repeats in its messages about the task. */
 const TASK_ID = 7;
-
-interface Upload {
-  readonly s3Endpoint: string;
-  readonly s3CaFile?: string;
-  readonly env?: Record<string, string>;
-}
-
-/** Starts a worker, has it upload WAL to S3, and returns its messages about that task. */
-async function* uploadWal(directory: string, { env = {}, ...s3 }: Upload): AsyncGenerator<WorkerReply> {
-  const s3CredentialsFile = join(directory, "credentials");
-  const credentials = "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n";
-  await Deno.writeTextFile(s3CredentialsFile, credentials, { mode: 0o600 });
-  const defaults = { s3Region: "test", s3CaFile: null, s3KmsKey: null, compress: false, workers: 1 };
-  const settings = { ...defaults, ...s3, s3CredentialsFile } as NodeConfig["backup"];
-  const args = [...RUN_PGRAFT, WORKER_COMMAND];
-  const worker = new Deno.Command(Deno.execPath(), { args, env, stdin: "piped", stdout: "piped" }).spawn();
-  const writer = worker.stdin.getWriter();
-  const replies = readFrames<WorkerReply>(worker.stdout);
-  sendFrame(writer, { type: "open", name: "s3://bucket", settings, logLevel: "error" });
-  sendFrame(writer, {
-    type: "run",
-    id: TASK_ID,
-    archive: "a",
-    protection: { keys: [generateBackupKey()], encrypts: false, waivers: null },
-    shouldRetry: false,
-    task: { kind: "create", key: "wal/1" },
-    callbacks: [],
-  }, new Uint8Array(1));
-
-  try {
-    for (let reply = await replies.next(); !reply.done; reply = await replies.next()) {
-      if ("id" in reply.value.message) yield reply.value.message;
-    }
-  } finally {
-    await Promise.all([writer.close(), Array.fromAsync(replies), worker.status]);
-  }
-}
 
 Deno.test("a worker sends heartbeats while it uploads WAL to a repository that does not respond", () =>
   withCertificates(async (directory) => {
@@ -57,6 +21,7 @@ Deno.test("a worker sends heartbeats while it uploads WAL to a repository that d
     const { value: first } = await replies.next();
     await replies.return(null);
 
+    // The first heartbeat is due after 5 seconds, and the request would only time out after 15.
     assertEquals(first, { type: "heartbeat", id: TASK_ID });
   }));
 
@@ -97,3 +62,40 @@ Deno.test("a worker does not trust the default CAs for S3 if s3_ca_file is set",
 
     assert(!isReached);
   }));
+
+interface Upload {
+  readonly s3Endpoint: string;
+  readonly s3CaFile?: string;
+  readonly env?: Record<string, string>;
+}
+
+/** Starts a worker, has it upload WAL to S3, and returns its messages about that task. */
+async function* uploadWal(directory: string, { env = {}, ...s3 }: Upload): AsyncGenerator<WorkerReply> {
+  const s3CredentialsFile = join(directory, "credentials");
+  const credentials = "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n";
+  await Deno.writeTextFile(s3CredentialsFile, credentials, { mode: 0o600 });
+  const defaults = { s3Region: "test", s3CaFile: null, s3KmsKey: null, compress: false, workers: 1 };
+  const settings = { ...defaults, ...s3, s3CredentialsFile } as NodeConfig["backup"];
+  const args = [...RUN_PGRAFT, WORKER_COMMAND];
+  const worker = new Deno.Command(Deno.execPath(), { args, env, stdin: "piped", stdout: "piped" }).spawn();
+  const writer = worker.stdin.getWriter();
+  const replies = readFrames<WorkerReply>(worker.stdout);
+  sendFrame(writer, { type: "open", name: "s3://bucket", settings, logLevel: "error" });
+  sendFrame(writer, {
+    type: "run",
+    id: TASK_ID,
+    archive: "a",
+    protection: { keys: [generateBackupKey()], encrypts: false, waivers: null },
+    shouldRetry: false,
+    task: { kind: "create", key: "wal/1" },
+    callbacks: [],
+  }, new Uint8Array(1));
+
+  try {
+    for (let reply = await replies.next(); !reply.done; reply = await replies.next()) {
+      if ("id" in reply.value.message) yield reply.value.message;
+    }
+  } finally {
+    await Promise.all([writer.close(), Array.fromAsync(replies), worker.status]);
+  }
+}

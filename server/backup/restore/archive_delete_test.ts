@@ -1,5 +1,6 @@
 // Tests `pgraft archive delete` on a repository with the archives `a` and `b`, each with two backups and some WAL. In
-// `a`, the backup "end-of-year" is marked as kept. A cluster that uses an archive keeps writing new claims to it.
+// `a`, the backup "end-of-year" is marked as kept. A cluster that uses an archive keeps writing claims to it, which are
+// numbered objects that give it the right to write. Both archives have claim 2, and WAL up to LSN 200.
 
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { readdir } from "node:fs/promises";
@@ -28,6 +29,7 @@ import { writeEndNotice } from "../repository/marker.ts";
 import { accessRepository, createRepositoryMarker } from "../repository/repository.ts";
 import { deleteArchive } from "./archive_delete.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 interface ArchivesFixture {
@@ -37,78 +39,8 @@ interface ArchivesFixture {
   readonly env: Record<string, string>;
   /** Lists all files of the repository. */
   files(): Promise<string[]>;
-  /** Deletes an archive. `meanwhile` runs in place of each pause in which deletion watches for signs of use. */
+  /** Calls `deleteArchive()`. `meanwhile` runs in place of each pause in which that watches for signs of use. */
   remove(archive: string, meanwhile?: () => Promise<unknown>): Promise<boolean>;
-}
-
-/** A clock that skips each delay, and runs `meanwhile` instead. */
-function fastForwardClock(meanwhile: () => Promise<unknown>): Clock {
-  let nowMs = 0;
-  return {
-    nowMs: () => nowMs,
-    after(delayMs, run): Timer {
-      nowMs += delayMs;
-      return systemClock().after(0, () => void meanwhile().then(run));
-    },
-  };
-}
-
-async function addArchive(store: ObjectStore, id: string): Promise<void> {
-  const backups = [sampleBackup(0, { name: "end-of-year", isKept: id === "a" }), sampleBackup(1)];
-  const archive = sampleArchive({ id, backups });
-  await createArchiveMetadata(store, archive);
-  for (const backup of backups) await addSampleBackup(store, archive, backup);
-  await addSampleWal(store, { timeline: 2, startLsn: 0, endLsn: 200, atMs: archive.position.atMs });
-  await store.create(claimKey(2), new Uint8Array(1));
-  await updateKeptMarks(store, archive);
-}
-
-async function listFiles(directory: string): Promise<string[]> {
-  const entries = await readdir(directory, { recursive: true, withFileTypes: true });
-  const paths = entries.filter((entry) => entry.isFile()).map((entry) => join(entry.parentPath, entry.name));
-  return paths.map((path) => relative(directory, path)).sort();
-}
-
-async function withTwoArchives(run: (fixture: ArchivesFixture) => Promise<void>): Promise<void> {
-  const root = await Deno.makeTempDir({ prefix: "pgraft-delete-" });
-  try {
-    const [path, keyFile, key] = [join(root, "target"), join(root, "key"), generateBackupKey()];
-    await Deno.mkdir(path);
-    await Deno.writeTextFile(keyFile, key.secret, { mode: 0o600 });
-    const env = {
-      PGRAFT_CONFIG: join(root, "none.conf"),
-      PGRAFT_NODE_DATA_DIR: root,
-      PGRAFT_BACKUP_REPOSITORY: path,
-      PGRAFT_BACKUP_KEY_FILE: keyFile,
-    };
-    const source = {
-      ...await loadBackupSettings([], env, () => Promise.resolve("")),
-      signal: new AbortController().signal,
-    };
-
-    using access = await accessRepository(path, source.backup, source.signal);
-    await createRepositoryMarker(access, "shop");
-    const repository = await openAsWriter(path, [key]);
-    for (const id of ["a", "b"]) await addArchive(repository.archive(id), id);
-    await writeEndNotice(access, { archive: "a", next: "", movedAtClaim: null });
-
-    await run({
-      store: repository.archive("a"),
-      env,
-      files: () => listFiles(path),
-      remove: (archive, meanwhile = () => Promise.resolve()) =>
-        deleteArchive(source, {
-          archive,
-          oldKeys: false,
-          unverified: false,
-          clock: fastForwardClock(meanwhile),
-          confirm: () => Promise.resolve(true),
-          onProgress: () => {},
-        }),
-    });
-  } finally {
-    await Deno.remove(root, { recursive: true });
-  }
 }
 
 /** Leaves out the folder of the archive `a`, and its entries in the folders `archives` and `ended`. */
@@ -116,6 +48,7 @@ function withoutArchiveA(files: readonly string[]): string[] {
   return files.filter((file) => !/^(?:a\/|(?:archives|ended)\/a\b)/.test(file));
 }
 
+/** Matches a warning about that backup, followed by the announcement of the deletion. */
 const NAMES_KEPT_BACKUP = ARCHIVE.keptBeforeDeletion("end-of-year");
 
 Deno.test("archive delete --dry-run only shows what would be deleted", (t) =>
@@ -126,6 +59,7 @@ Deno.test("archive delete --dry-run only shows what would be deleted", (t) =>
 
     assertEquals(code, 0);
     assertMatch(out, NAMES_KEPT_BACKUP);
+    assertMatch(out, /Dry run: nothing was deleted/);
     await assertWording(t, out);
     assertEquals(await files(), before);
   }));
@@ -197,6 +131,7 @@ async function interruptDeletionAt(store: ObjectStore, failingKey: string): Prom
   await assertRejects(() => removeArchive({ ...store, remove }, []), Error, "Away");
 }
 
+// A backup's data, a backup's entry in the catalog, the claim, and the mark of the kept backup.
 for (const failingKey of ["base/0/00000000", "catalog/1", claimKey(2), "kept/0"]) {
   Deno.test(`a deletion that was interrupted at ${failingKey} is completed by another`, () =>
     withTwoArchives(async ({ store, files, remove }) => {
@@ -207,4 +142,74 @@ for (const failingKey of ["base/0/00000000", "catalog/1", claimKey(2), "kept/0"]
 
       assertEquals(await files(), withoutArchiveA(before));
     }));
+}
+
+/** A clock that skips each delay, and runs `meanwhile` instead. */
+function fastForwardClock(meanwhile: () => Promise<unknown>): Clock {
+  let nowMs = 0;
+  return {
+    nowMs: () => nowMs,
+    after(delayMs, run): Timer {
+      nowMs += delayMs;
+      return systemClock().after(0, () => void meanwhile().then(run));
+    },
+  };
+}
+
+async function addArchive(store: ObjectStore, id: string): Promise<void> {
+  const backups = [sampleBackup(0, { name: "end-of-year", isKept: id === "a" }), sampleBackup(1)];
+  const archive = sampleArchive({ id, backups });
+  await createArchiveMetadata(store, archive);
+  for (const backup of backups) await addSampleBackup(store, archive, backup);
+  await addSampleWal(store, { timeline: 2, startLsn: 0, endLsn: 200, atMs: archive.position.atMs });
+  await store.create(claimKey(2), new Uint8Array(1));
+  await updateKeptMarks(store, archive);
+}
+
+async function listFiles(directory: string): Promise<string[]> {
+  const entries = await readdir(directory, { recursive: true, withFileTypes: true });
+  const paths = entries.filter((entry) => entry.isFile()).map((entry) => join(entry.parentPath, entry.name));
+  return paths.map((path) => relative(directory, path)).sort();
+}
+
+async function withTwoArchives(run: (fixture: ArchivesFixture) => Promise<void>): Promise<void> {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-delete-" });
+  try {
+    const [path, keyFile, key] = [join(root, "target"), join(root, "key"), generateBackupKey()];
+    await Deno.mkdir(path);
+    await Deno.writeTextFile(keyFile, key.secret, { mode: 0o600 });
+    const env = {
+      PGRAFT_CONFIG: join(root, "none.conf"),
+      PGRAFT_NODE_DATA_DIR: root,
+      PGRAFT_BACKUP_REPOSITORY: path,
+      PGRAFT_BACKUP_KEY_FILE: keyFile,
+    };
+    const source = {
+      ...await loadBackupSettings([], env, () => Promise.resolve("")),
+      signal: new AbortController().signal,
+    };
+
+    using access = await accessRepository(path, source.backup, source.signal);
+    await createRepositoryMarker(access, "shop");
+    const repository = await openAsWriter(path, [key]);
+    for (const id of ["a", "b"]) await addArchive(repository.archive(id), id);
+    await writeEndNotice(access, { archive: "a", next: "", movedAtClaim: null });
+
+    await run({
+      store: repository.archive("a"),
+      env,
+      files: () => listFiles(path),
+      remove: (archive, meanwhile = () => Promise.resolve()) =>
+        deleteArchive(source, {
+          archive,
+          oldKeys: false,
+          unverified: false,
+          clock: fastForwardClock(meanwhile),
+          confirm: () => Promise.resolve(true),
+          onProgress: () => {},
+        }),
+    });
+  } finally {
+    await Deno.remove(root, { recursive: true });
+  }
 }

@@ -1,9 +1,15 @@
 // Tests which archive, backup and timeline a restore uses. A repository can hold several archives, each with the
 // backups and WAL of one cluster. `plan()` plans a restore, and `refusal()` returns the error if there is no plan.
 //
-// The archive "a" has the backups 1 and 2, whose IDs are their days. Day 0 is 2027-01-03. Timeline 2 has WAL up to day
-// 7. A failover on day 8 abandoned it for timeline 3, which has WAL up to day 11. The option `known` is what a running
-// cluster knows about its archive.
+// `withForkedArchive()` provides the archive "a". A backup's ID is its day, and `backupDay(0)` is 2027-01-03.
+//
+//   day  1 (01-04)  full backup 1
+//   day  2          incremental backup 2
+//   day  7 (01-10)  the last WAL of timeline 2, up to `TIMELINE_2_END`
+//   day  8          a failover abandons timeline 2 for timeline 3
+//   day 11 (01-14)  the last WAL of timeline 3, up to `TIMELINE_3_END` (0/305A)
+//
+// The option `known` is what a running cluster knows about its archive: how far it reaches, and what is damaged.
 
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present } from "../../../base/mod.ts";
@@ -28,7 +34,6 @@ import {
 } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import {
   ARCHIVE,
-  COMPLETE_RESTORE,
   type ForkedArchive,
   HISTORY,
   KEYS,
@@ -48,10 +53,12 @@ import { writeEndNotice } from "../repository/marker.ts";
 import type { BackupRepository } from "../repository/repository.ts";
 import { describeState } from "./summary.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const LATEST = { kind: "latest" } as const;
 const RESTORE_ON_TIMELINE_2 = { backup: "2", timeline: 2, endLsn: TIMELINE_2_END };
+const RESTORE_ON_TIMELINE_3 = { backup: "2", timeline: 3, endLsn: TIMELINE_3_END };
 
 function atDay(day: number): RestoreTarget {
   return { kind: "time", atMs: backupDay(day) };
@@ -61,7 +68,7 @@ Deno.test("a restore skips a backup that the cluster knows to be damaged", () =>
   withForkedArchive(async ({ plan }) => {
     const known = { archive: "a", lsn: 0, atMs: 0, damaged: ["2"] };
 
-    assertEquals(await plan(LATEST, { known }), { ...COMPLETE_RESTORE, backup: "1" });
+    assertEquals(await plan(LATEST, { known }), { ...RESTORE_ON_TIMELINE_3, backup: "1" });
   }));
 
 Deno.test("a restore is refused without the key of the newest WAL", () =>
@@ -81,7 +88,7 @@ Deno.test("a restore to a time follows the timeline that was current then", () =
   withForkedArchive(async ({ plan }) => {
     assertEquals(await plan(atDay(6)), RESTORE_ON_TIMELINE_2);
     assertEquals(await plan(atDay(7.5)), RESTORE_ON_TIMELINE_2);
-    assertEquals(await plan(atDay(8)), COMPLETE_RESTORE);
+    assertEquals(await plan(atDay(8)), RESTORE_ON_TIMELINE_3);
   }));
 
 Deno.test("a restore follows an abandoned timeline on request", () =>
@@ -101,9 +108,10 @@ Deno.test("a restore to a time after the newest WAL works if the cluster has wri
   withForkedArchive(async ({ plan }) => {
     const known = { archive: "a", lsn: TIMELINE_3_END, atMs: backupDay(13) };
 
-    assertEquals(await plan(atDay(12), { known }), COMPLETE_RESTORE);
+    assertEquals(await plan(atDay(12), { known }), RESTORE_ON_TIMELINE_3);
   }));
 
+/** Within the archived WAL of timeline 3, at 0/3008. */
 const TIMELINE_4_BEGIN = 3 * SEGMENT + 8;
 
 /** Runs a test in which a timeline 4 has archived its history, but no WAL. */
@@ -117,7 +125,7 @@ function withEmptyTimeline4(run: (fixture: ForkedArchive) => Promise<void>): Pro
 
 Deno.test("a timeline without WAL is not chosen for the latest state", () =>
   withEmptyTimeline4(async ({ plan }) => {
-    assertEquals(await plan(LATEST), COMPLETE_RESTORE);
+    assertEquals(await plan(LATEST), RESTORE_ON_TIMELINE_3);
   }));
 
 Deno.test("a timeline without WAL is restored up to its beginning on request", () =>
@@ -134,6 +142,7 @@ Deno.test("a timeline without WAL is refused if the cluster has archived some on
 
 Deno.test("a timeline without WAL does not hide a gap in the one before it", () =>
   withEmptyTimeline4(async ({ lose, refusal }) => {
+    // This object holds 0/3000 to 0/3032 of timeline 3, where timeline 4 begins.
     await lose(WAL_FILES.secondNewest);
 
     assertMatch(await refusal(LATEST), /is missing WAL from 0.3000 to 0.3032.*--allow-short/);
@@ -154,7 +163,8 @@ Deno.test("WAL of an abandoned timeline is used up to the fork, even if only its
   }));
 
 // A cluster that moves to another repository leaves a notice in the old one. Its right to write to an archive is a
-// claim with a rising number, and the archive "a" was written under claim 2.
+// claim with a rising number, and the archive "a" was written under claim 2. `movedAtClaim` is the first claim after
+// the move, so WAL with that claim shows that this is the repository in which the cluster has continued.
 
 const ARCHIVE_MOVED = /stopped writing to this archive .* in s3:..new.*--allow-short/;
 
@@ -163,7 +173,7 @@ Deno.test("the latest state of an archive that has moved is restored only with -
     await writeEndNotice(access, { archive: "a", next: "s3://new", movedAtClaim: null });
 
     assertMatch(await refusal(LATEST), ARCHIVE_MOVED);
-    assertEquals(await plan(LATEST, { allowShort: true }), COMPLETE_RESTORE);
+    assertEquals(await plan(LATEST, { allowShort: true }), RESTORE_ON_TIMELINE_3);
   }));
 
 /** Makes the archive look as if the cluster had continued on timeline 3 under this claim. */
@@ -178,7 +188,7 @@ Deno.test("the notice of a move is ignored once the archive has continued here",
 
     await continueArchive(archive, { claim: 3 });
 
-    assertEquals(await archive.plan(LATEST), COMPLETE_RESTORE);
+    assertEquals(await archive.plan(LATEST), RESTORE_ON_TIMELINE_3);
   }));
 
 Deno.test("the notice of a second move replaces that of the first", () =>
@@ -212,6 +222,7 @@ async function addBackupAndWal(
 
 /** The archive of a second cluster, such as one that was restored as a rehearsal. */
 const REHEARSAL = { id: "b", bootstrappedAtMs: backupDay(11), history: [{ timeline: 3, beginLsn: 0 }] };
+/** The window of the second archive begins with its backup on day 12. */
 const OFFERS_BOTH_ARCHIVES = /Choose one with --archive:[^]*archive b: 2027-01-15/;
 
 Deno.test("a second archive makes --archive necessary, even if it has no backup", () =>
@@ -222,7 +233,7 @@ Deno.test("a second archive makes --archive necessary, even if it has no backup"
       await refusal(LATEST),
       /--archive:\n {2}archive a: 2027-01-04\S+ to 2027-01-14[^]*archive b: no completed backup/,
     );
-    assertEquals(await plan(LATEST, { archive: "a" }), COMPLETE_RESTORE);
+    assertEquals(await plan(LATEST, { archive: "a" }), RESTORE_ON_TIMELINE_3);
   }));
 
 Deno.test("a second archive makes --archive necessary, even for a time that only one of them covers", () =>
@@ -238,6 +249,7 @@ Deno.test("a second archive makes --archive necessary, even if the first cannot 
   withForkedArchive(async ({ repository, store, lose, plan, refusal }) => {
     await addBackupAndWal(repository, await addEmptyArchive(repository, REHEARSAL), { day: 12, walUntilDay: 14 });
 
+    // Both backups of the archive "a" need this WAL.
     await lose(WAL_FILES.first);
     assertMatch(await refusal(LATEST), OFFERS_BOTH_ARCHIVES);
 
@@ -276,6 +288,7 @@ Deno.test("readOtherArchives() orders archives by their IDs, unless one is the o
 
     const others = await readOtherArchives(repository, await listArchives(repository), own);
 
+    // "a" is left out because "c" has superseded it. "b1" comes from "c", which comes from "e".
     assertEquals(others.map(({ id, isNewer }) => ({ id, isNewer })), [
       { id: "b", isNewer: false },
       { id: "b1", isNewer: true },
@@ -304,7 +317,7 @@ Deno.test("a superseded archive is restored only with --archive, even while its 
     await addEmptyArchive(repository, UPGRADE);
 
     assertMatch(await refusal(LATEST), /requires --archive/);
-    assertEquals(await plan(LATEST, { archive: "a" }), COMPLETE_RESTORE);
+    assertEquals(await plan(LATEST, { archive: "a" }), RESTORE_ON_TIMELINE_3);
   }));
 
 Deno.test("after an upgrade, the target's time selects the archive", () =>
@@ -335,6 +348,7 @@ Deno.test("an archive is not superseded by one that began before its last WAL", 
   withUpgrade(async ({ repository, refusal }) => {
     await addBackupAndWal(repository, await addEmptyArchive(repository, ROLLBACK), { day: 13, walUntilDay: 13.5 });
 
+    // The WAL of "c" reaches day 13.5, so its cluster was still running when "d" began.
     await addEmptyArchive(repository, {
       id: "d",
       follows: ["a", "b", "c"],
@@ -345,7 +359,9 @@ Deno.test("an archive is not superseded by one that began before its last WAL", 
     assertMatch(await refusal(LATEST), /several archives/);
   }));
 
-/** Adds the full backup 3, and plans a test restore for which the random number is 0.5. */
+// A test restore goes to a random time. A chain is a full backup and the incremental ones that build on it.
+
+/** Adds the full backup 3, and calls `planRandomRestore()` with the random number 0.5. */
 async function planTestRestore(
   { store }: ForkedArchive,
   missing: WalArchive["missing"] = [],
@@ -383,6 +399,7 @@ for (const { name, to, day } of RESTORED_TIMES) {
       const content = present(await readArchiveContent(store), "an archive");
       const plan = present(await planRestore(content, to), "a plan");
 
+      // `atMs` would be the time of the last replayed commit. The LSN is arbitrary.
       const text = describeState({ lsn: 16, atMs: null }, plan);
 
       assertStringIncludes(text, new Date(backupDay(day)).toISOString());

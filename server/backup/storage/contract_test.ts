@@ -8,7 +8,8 @@ const { signal } = new AbortController();
 Deno.test("the directory store fulfills the contract of an object store", async (t) => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-store-" });
   try {
-    // Runs the checks that all stores share. The callback plants a file behind the store's back.
+    // The checks that all stores share: an object is never replaced, one of several concurrent creates wins, a removal
+    // frees the key, and a list is sorted and complete. The callback is a fast way to add the files for a long list.
     await checkStoreContract(t, createDirectoryStore(root, signal), (key) => Deno.writeTextFile(join(root, key), ""));
   } finally {
     await Deno.remove(root, { recursive: true });

@@ -64,6 +64,7 @@ Deno.test("a key with unsafe characters or path segments is rejected", () =>
 
 Deno.test("an oversized object is rejected as damaged", () =>
   withRepository(async (store, root) => {
+    // No object of any kind may exceed 80 MB.
     await Deno.truncate(join(root, MARKER), 600 * MB);
 
     await assertRejects(() => store.read(MARKER), ArchiveDamage, REPOSITORY.objectTooLarge);

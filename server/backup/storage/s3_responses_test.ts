@@ -15,39 +15,6 @@ const MAX_ATTEMPTS = 5;
 const NOT_S3 = "valid S3 response";
 const POLLING = { clock: systemClock(), timeoutMs: 120_000, everyMs: 10 };
 
-/** Starts a fake S3 server. */
-function serve(
-  respond: (request: Request) => Response | Promise<Response>,
-  tls: Partial<Deno.TlsCertifiedKeyPem> = {},
-): Deno.HttpServer<Deno.NetAddr> {
-  const [port = 0] = allocatePorts(1);
-  return Deno.serve({ hostname: "127.0.0.1", port, onListen: () => {}, ...tls }, async (request) => {
-    await request.arrayBuffer().catch(() => {});
-    return respond(request);
-  });
-}
-
-function openStore(
-  { addr }: Deno.HttpServer<Deno.NetAddr>,
-  changes: Partial<S3StoreOptions> = {},
-  clock = createSkippingClock(),
-): ReturnType<typeof createS3Store> {
-  return createS3Store({
-    bucket: "b",
-    prefix: "",
-    endpoint: `http://127.0.0.1:${addr.port}`,
-    region: "r",
-    caCerts: [],
-    credentials: () => Promise.resolve({ accessKeyId: "a", secretAccessKey: "s", sessionToken: null }),
-    signal: new AbortController().signal,
-    ...changes,
-  }, clock);
-}
-
-function uploadAccepted(): Response {
-  return new Response("", { headers: { etag: '"1"' } });
-}
-
 interface Failure {
   readonly name: string;
   readonly call: "create" | "read" | "remove" | "list";
@@ -57,17 +24,12 @@ interface Failure {
   readonly error: string;
 }
 
-/** Calls a server that always gives this response, and asserts the error. Returns the number of requests. */
-async function attemptsUntil({ call, status, body = "", error }: Failure): Promise<number> {
-  let requests = 0;
-  await using server = serve(() => {
-    requests += 1;
+/** A server that always gives the same response. */
+function serveAlways({ status, body = "" }: Failure, onRequest: () => void): Deno.HttpServer<Deno.NetAddr> {
+  return serve(() => {
+    onRequest();
     return new Response(body, { status, headers: { location: "/moved" } });
   });
-  using store = openStore(server);
-
-  await assertRejects(() => store[call]("a", new Uint8Array(1)), Error, error);
-  return requests;
 }
 
 const TRANSIENT_FAILURES: readonly Failure[] = [
@@ -79,7 +41,13 @@ const TRANSIENT_FAILURES: readonly Failure[] = [
 
 for (const failure of TRANSIENT_FAILURES) {
   Deno.test(`${failure.call}() is retried after ${failure.name}`, async () => {
-    assertEquals(await attemptsUntil(failure), MAX_ATTEMPTS);
+    let requests = 0;
+    await using server = serveAlways(failure, () => requests += 1);
+    using store = openStore(server);
+
+    await assertRejects(() => store[failure.call]("a", new Uint8Array(1)), Error, failure.error);
+
+    assertEquals(requests, MAX_ATTEMPTS);
   });
 }
 
@@ -134,7 +102,13 @@ const PERMANENT_FAILURES: readonly Failure[] = [
 
 for (const failure of PERMANENT_FAILURES) {
   Deno.test(`${failure.call}() fails at once on ${failure.name}`, async () => {
-    assertEquals(await attemptsUntil(failure), 1);
+    let requests = 0;
+    await using server = serveAlways(failure, () => requests += 1);
+    using store = openStore(server);
+
+    await assertRejects(() => store[failure.call]("a", new Uint8Array(1)), Error, failure.error);
+
+    assertEquals(requests, 1);
   });
 }
 
@@ -149,9 +123,11 @@ Deno.test("a small upload times out on an unresponsive server while a large one 
   });
   using store = openStore(server, {}, clock);
 
+  // An upload may take 15 seconds plus a second for every 64 kB, which is 77.5 seconds for the large one.
   const large = store.create("large", new Uint8Array(4_000_000));
   const smallTimedOut = assertRejects(() => store.create("small", new Uint8Array(1)), Error, "the request timed out");
-  // The small upload has two attempts, which are the second and third requests. Only it has a timeout within a minute.
+  // The small upload has two attempts, which are the second and third requests. `expire()` fires the timeouts of up to
+  // a minute, and so spares that of the large upload.
   for (const count of [2, 3]) {
     await pollUntil(() => requests >= count || null, POLLING);
     clock.expire(60_000);
@@ -246,3 +222,37 @@ Deno.test("the tiny upload that tests a repository has the configured storage cl
 
   assertEquals(headers.get("x-amz-storage-class"), "GLACIER_IR");
 });
+
+/** Starts a fake S3 server. */
+function serve(
+  respond: (request: Request) => Response | Promise<Response>,
+  tls: Partial<Deno.TlsCertifiedKeyPem> = {},
+): Deno.HttpServer<Deno.NetAddr> {
+  const [port = 0] = allocatePorts(1);
+  return Deno.serve({ hostname: "127.0.0.1", port, onListen: () => {}, ...tls }, async (request) => {
+    await request.arrayBuffer().catch(() => {});
+    return respond(request);
+  });
+}
+
+/** Calls `createS3Store()` for a bucket on this server. */
+function openStore(
+  { addr }: Deno.HttpServer<Deno.NetAddr>,
+  changes: Partial<S3StoreOptions> = {},
+  clock = createSkippingClock(),
+): ReturnType<typeof createS3Store> {
+  return createS3Store({
+    bucket: "b",
+    prefix: "",
+    endpoint: `http://127.0.0.1:${addr.port}`,
+    region: "r",
+    caCerts: [],
+    credentials: () => Promise.resolve({ accessKeyId: "a", secretAccessKey: "s", sessionToken: null }),
+    signal: new AbortController().signal,
+    ...changes,
+  }, clock);
+}
+
+function uploadAccepted(): Response {
+  return new Response("", { headers: { etag: '"1"' } });
+}
