@@ -3,53 +3,61 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { changeHbaRules, findUnroutableRules, type UnroutableRule } from "./hba.ts";
+import { changeHbaRules, findUnroutableRules } from "./hba.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const RULE_A = { name: "a", rule: "host a" };
 const RULE_B = { name: "b", rule: "host b" };
 const RULE_C = { name: "c", rule: "host c" };
+const RULES = [RULE_A, RULE_B];
 
-/** Edits the list of `RULE_A` and `RULE_B`. Null removes a rule, and `order` names the rules that go first. */
-function edit(
-  rules: Record<string, string | null>,
-  { order = [] }: { order?: string[] } = {},
-): ReturnType<typeof changeHbaRules> {
-  return changeHbaRules([RULE_A, RULE_B], { kind: "edit", rules, order });
-}
-
-function refusalOf(...change: Parameters<typeof edit>): string {
-  return assertThrows(() => edit(...change), Problem).message;
-}
+// In an edit, `rules` has the new text for each name, or null to remove it. `order` names the rules that go first.
 
 Deno.test("changeHbaRules() keeps the position of a changed rule", () => {
-  assertEquals(edit({ a: "host x" }), [{ name: "a", rule: "host x" }, RULE_B]);
+  const changed = changeHbaRules(RULES, { kind: "edit", rules: { a: "host x" }, order: [] });
+
+  assertEquals(changed, [{ name: "a", rule: "host x" }, RULE_B]);
 });
 
 Deno.test("changeHbaRules() appends a new rule, even if another is removed", () => {
-  assertEquals(edit({ a: null, c: "host c" }), [RULE_B, RULE_C]);
+  const changed = changeHbaRules(RULES, { kind: "edit", rules: { a: null, c: "host c" }, order: [] });
+
+  assertEquals(changed, [RULE_B, RULE_C]);
 });
 
 Deno.test("changeHbaRules() puts the rules of a given order first", () => {
-  assertEquals(edit({ c: "host c" }, { order: ["c"] }), [RULE_C, RULE_A, RULE_B]);
+  const changed = changeHbaRules(RULES, { kind: "edit", rules: { c: "host c" }, order: ["c"] });
+
+  assertEquals(changed, [RULE_C, RULE_A, RULE_B]);
 });
 
+/** Asserts that an edit of `RULES` fails with a message that includes `reason`, and returns that message. */
+function assertRefused(edit: { rules?: Record<string, string | null>; order?: string[] }, reason: string): string {
+  return assertThrows(() => changeHbaRules(RULES, { kind: "edit", rules: {}, order: [], ...edit }), Problem, reason)
+    .message;
+}
+
 Deno.test("changeHbaRules() rejects an unknown or invalid name", async (t) => {
-  await assertWording(t, {
-    "removing an unknown rule": refusalOf({ c: null }),
-    "ordering an unknown rule": refusalOf({}, { order: ["c"] }),
-    "a backslash in the name": refusalOf({ "c\\": "host c" }),
-  });
+  const messages = {
+    "removing an unknown rule": assertRefused({ rules: { c: null } }, '"c" does not exist'),
+    "ordering an unknown rule": assertRefused({ order: ["c"] }, '"c" does not exist'),
+    "a backslash in the name": assertRefused({ rules: { "c\\": "host c" } }, "has an invalid name"),
+  };
+
+  await assertWording(t, messages);
 });
 
 Deno.test("changeHbaRules() rejects any text that is not exactly one rule", async (t) => {
-  await assertWording(t, {
-    "an include": refusalOf({ c: "include other.conf" }),
-    "two lines": refusalOf({ c: "host c\nhost d" }),
-    "a continuation": refusalOf({ c: "host c \\" }),
-    "a null byte": refusalOf({ c: "host c\0" }),
-  });
+  const messages = {
+    "an include": assertRefused({ rules: { c: "include other.conf" } }, 'begins with "include"'),
+    "two lines": assertRefused({ rules: { c: "host c\nhost d" } }, "must be one line"),
+    "a continuation": assertRefused({ rules: { c: "host c \\" } }, "without a trailing backslash"),
+    "a null byte": assertRefused({ rules: { c: "host c\0" } }, "must be one line"),
+  };
+
+  await assertWording(t, messages);
 });
 
 // A router forwards clients to PostgreSQL, which then sees the router's address instead of the client's. A rule is
@@ -60,19 +68,18 @@ const ROUTERS = ["10.0.0.1", "10.0.0.2"];
 const APPLICATION = "host shop app 10.1.0.5/32 md5";
 const LOCALHOST = "host all all 127.0.0.1/32 md5";
 
-/** Names the rules r0, r1 and so on, and checks them for routers that terminate TLS. */
-function findUnroutable(
-  lines: readonly string[],
-  { routers = ROUTERS, passthroughName = null }: { routers?: string[]; passthroughName?: string | null } = {},
-): UnroutableRule[] {
-  const rules = lines.map((rule, index) => ({ name: `r${index}`, rule }));
-  return findUnroutableRules(rules, routers, { tls: "terminate", passthroughName });
+/** The routers decrypt all TLS connections themselves. */
+const TERMINATING = { tls: "terminate", passthroughName: null } as const;
+
+/** Names the rules r0, r1 and so on. */
+function named(rules: readonly string[]): { name: string; rule: string }[] {
+  return rules.map((rule, index) => ({ name: `r${index}`, rule }));
 }
 
 interface Case {
   readonly name: string;
   readonly rules: string[];
-  /** The unroutable rules, each with the number of suggested commands. A command admits one router. */
+  /** The unroutable rules, each with the number of suggested commands. A command admits one of `ROUTERS`. */
   readonly expected: Record<string, number>;
 }
 
@@ -112,11 +119,13 @@ const CASES: readonly Case[] = [
   },
   {
     name: "reports the rule for localhost if the only other is for replication",
+    // Without a rule for remote clients, that for localhost must be the one for applications.
     rules: [LOCALHOST, "host replication all 10.2.0.0/16 md5"],
     expected: { r0: 2 },
   },
   {
     name: "suggests a command only for the router that is not admitted",
+    // Neither rule admits the router at 10.0.0.2.
     rules: [APPLICATION, "host shop app 10.0.0.1/32 md5"],
     expected: { r0: 1, r1: 1 },
   },
@@ -145,33 +154,33 @@ const CASES: readonly Case[] = [
 
 for (const { name, rules, expected } of CASES) {
   Deno.test(`findUnroutableRules() ${name}`, () => {
-    const unroutable = findUnroutable(rules);
+    const unroutable = findUnroutableRules(named(rules), ROUTERS, TERMINATING);
 
     assertEquals(unroutable.map(({ name, commands }) => [name, commands.length]), Object.entries(expected));
   });
 }
 
 Deno.test("findUnroutableRules() accepts a client certificate if TLS is passed through", () => {
-  const unroutable = findUnroutable(["hostssl all all all cert"], {
-    routers: ["10.0.0.1"],
-    passthroughName: "passthrough",
-  });
+  // A router does not decrypt the connections of clients whose server name (SNI) begins with this label.
+  const router = { ...TERMINATING, passthroughName: "passthrough" };
+
+  const unroutable = findUnroutableRules(named(["hostssl all all all cert"]), ["10.0.0.1"], router);
 
   assertEquals(unroutable, []);
 });
 
 Deno.test("findUnroutableRules() treats routers on any loopback address as localhost", () => {
-  assertEquals(findUnroutable([LOCALHOST], { routers: ["127.0.0.2", "127.0.0.3"] }), []);
+  assertEquals(findUnroutableRules(named([LOCALHOST]), ["127.0.0.2", "127.0.0.3"], TERMINATING), []);
 });
 
 Deno.test("findUnroutableRules() reports nothing without routers", () => {
-  assertEquals(findUnroutable([APPLICATION], { routers: [] }), []);
+  assertEquals(findUnroutableRules(named([APPLICATION]), [], TERMINATING), []);
 });
 
 Deno.test("findUnroutableRules() suggests the same rule for the router's address, without its secret options", () => {
   const rule = 'host shop,"all" app 10.1.0.5 255.255.255.255 ldap ldapbindpasswd=s3cret';
 
-  const [unroutable] = findUnroutable([rule], { routers: ["fd00::1"] });
+  const [unroutable] = findUnroutableRules(named([rule]), ["fd00::1"], TERMINATING);
 
   assertEquals(unroutable?.commands, [
     `pgraft ctl config hba add r0_fd00..1 'host shop,"all" app fd00::1/128 ldap OPTIONS' --before r0`,

@@ -1,27 +1,33 @@
 // Tests the checks that a change of the configuration must pass. The `why` functions return null if they accept it.
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { findNearestSetting, whyInvalidParameterName } from "../platform/config/suggestions.ts";
 import { admitsAnyClient } from "../postgres/unsafe_hba.ts";
 import { whyUnsafeValue } from "./parameters.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
-/** Asserts that each name is rejected, and compares the reasons with the snapshot. */
-async function assertNamesRejected(t: Deno.TestContext, names: string[]): Promise<void> {
-  const reasons = Object.fromEntries(names.map((name) => [name, whyInvalidParameterName(name)]));
-  for (const name of names) assert(reasons[name] !== null, name);
+/** Asserts that each name is rejected with a reason that includes the given text. */
+async function assertNamesRejected(t: Deno.TestContext, expected: Record<string, string>): Promise<void> {
+  const reasons: Record<string, string | null> = {};
+  for (const [name, part] of Object.entries(expected)) {
+    reasons[name] = whyInvalidParameterName(name);
+    assertStringIncludes(reasons[name] ?? "", part);
+  }
   await assertWording(t, reasons);
 }
 
-/** Asserts that each value is rejected for its parameter, and compares the reasons with the snapshot. */
-async function assertValuesRejected(t: Deno.TestContext, values: Record<string, string>): Promise<void> {
-  const reasons = Object.entries(values).map(([name, value]) =>
-    [`${name}=${value}`, whyUnsafeValue(name, value)] as const
-  );
-  for (const [assignment, reason] of reasons) assert(reason !== null, assignment);
-  await assertWording(t, Object.fromEntries(reasons));
+/** Asserts that each "name=value" is rejected with a reason that includes the given text. */
+async function assertValuesRejected(t: Deno.TestContext, expected: Record<string, string>): Promise<void> {
+  const reasons: Record<string, string | null> = {};
+  for (const [assignment, part] of Object.entries(expected)) {
+    const [name = "", value = ""] = assignment.split("=");
+    reasons[assignment] = whyUnsafeValue(name, value);
+    assertStringIncludes(reasons[assignment] ?? "", part);
+  }
+  await assertWording(t, reasons);
 }
 
 // PostgreSQL accepts any name with a dot as a custom parameter, so it would ignore a mistake in one of pgraft's.
@@ -37,18 +43,23 @@ Deno.test("whyInvalidParameterName() accepts a parameter that pgraft reads from 
 });
 
 Deno.test("whyInvalidParameterName() rejects a misspelled pgraft setting", async (t) => {
-  await assertNamesRejected(t, ["pgraft.move_session", "router.max_lagg", "routr.max_lag", "backups.repository"]);
+  await assertNamesRejected(t, {
+    "pgraft.move_session": "did you mean pgraft.move_sessions",
+    "router.max_lagg": "did you mean router.max_lag",
+    "routr.max_lag": "did you mean router.max_lag",
+    "backups.repository": "did you mean backup.repository",
+  });
 });
 
 Deno.test("whyInvalidParameterName() rejects a pgraft setting that is made elsewhere", async (t) => {
-  await assertNamesRejected(t, [
-    "pgraft.log_level",
-    "backup.key_file",
-    "backup.s3_credentials",
-    "api.listen",
-    "cluster.failover_timeout",
-    "postgresql.parameters.work_mem",
-  ]);
+  await assertNamesRejected(t, {
+    "pgraft.log_level": "Use log.level instead",
+    "backup.key_file": "is a per-node setting",
+    "backup.s3_credentials": "is not a pgraft setting",
+    "api.listen": "is a per-node setting",
+    "cluster.failover_timeout": "Use failover_timeout instead",
+    "postgresql.parameters.work_mem": "Use work_mem instead",
+  });
 });
 
 Deno.test("findNearestSetting() suggests a pgraft setting if that is the closest", () => {
@@ -70,9 +81,9 @@ Deno.test("whyUnsafeValue() does not mistake a parameter for a property of Objec
 Deno.test("whyUnsafeValue() rejects a timeout so short that it would end every session's work", async (t) => {
   // Without a unit, statement_timeout is in milliseconds.
   await assertValuesRejected(t, {
-    "statement_timeout": "30",
-    "idle_session_timeout": "900us",
-    "router.idle_timeout": "5ms",
+    "statement_timeout=30": "less than 100 ms",
+    "idle_session_timeout=900us": "less than 100 ms",
+    "router.idle_timeout=5ms": "less than 100 ms",
   });
 });
 
@@ -85,11 +96,11 @@ Deno.test("whyUnsafeValue() accepts a timeout that is long, off, or only for loc
 
 Deno.test("whyUnsafeValue() rejects a value that would lock clients out", async (t) => {
   await assertValuesRejected(t, {
-    "pre_auth_delay": "60",
-    "transaction_read_only": "on",
-    "router.max_waiting": "0",
-    "router.wait_timeout": "0ms",
-    "ssl_groups": "ffdhe8192",
+    "pre_auth_delay=60": "delays every login",
+    "transaction_read_only=on": "did you mean default_transaction_read_only",
+    "router.max_waiting=0": "would reject clients",
+    "router.wait_timeout=0ms": "would reject clients",
+    "ssl_groups=ffdhe8192": "not supported by common clients",
   });
 });
 
@@ -99,9 +110,9 @@ Deno.test("whyUnsafeValue() accepts ssl_groups that include a common one", () =>
 
 Deno.test("whyUnsafeValue() rejects a value that does not work with standbys", async (t) => {
   await assertValuesRejected(t, {
-    default_transaction_isolation: "serializable",
-    wal_level: "minimal",
-    max_wal_senders: "2",
+    "default_transaction_isolation=serializable": "makes every statement on a standby fail",
+    "wal_level=minimal": "would remain replica",
+    "max_wal_senders=2": "would remain 10",
   });
 });
 
@@ -110,50 +121,52 @@ Deno.test("whyUnsafeValue() accepts more than replication needs", () => {
   assertEquals(whyUnsafeValue("max_wal_senders", "20"), null);
 });
 
-const ALLOW_ALL = "host all all all scram-sha-256";
+// Clients connect through a router, so PostgreSQL matches the router's address against pg_hba.conf.
 
-/** Whether any client gets through a router at 10.0.0.1 to a cluster with the database shop and two users. */
-function admitsClient(rules: string[], { hasTls } = { hasTls: true }): boolean {
-  const environment = { hasTls, catalog: { databases: ["shop"], users: ["app", "intern"] }, routers: ["10.0.0.1"] };
-  return admitsAnyClient(rules.map((rule) => ({ name: "", rule })), environment);
+const ALLOW_ALL = "host all all all scram-sha-256";
+const WITH_TLS = { hasTls: true, catalog: { databases: ["shop"], users: ["app", "intern"] }, routers: ["10.0.0.1"] };
+const WITHOUT_TLS = { ...WITH_TLS, hasTls: false };
+
+function hba(...rules: string[]): { name: string; rule: string }[] {
+  return rules.map((rule) => ({ name: "", rule }));
 }
 
 Deno.test("admitsAnyClient() needs a rule for ordinary TCP connections", () => {
-  assert(admitsClient([ALLOW_ALL], { hasTls: false }));
-  assert(!admitsClient([]));
-  assert(!admitsClient(["local all all peer"]));
-  assert(!admitsClient(["host replication all all scram-sha-256"]));
+  assert(admitsAnyClient(hba(ALLOW_ALL), WITHOUT_TLS));
+  assert(!admitsAnyClient(hba(), WITH_TLS));
+  assert(!admitsAnyClient(hba("local all all peer"), WITH_TLS));
+  assert(!admitsAnyClient(hba("host replication all all scram-sha-256"), WITH_TLS));
 });
 
 Deno.test("admitsAnyClient() ignores a rule for a database that does not exist", () => {
-  assert(!admitsClient(["host misspelled all all md5"]));
+  assert(!admitsAnyClient(hba("host misspelled all all md5"), WITH_TLS));
 });
 
 Deno.test("admitsAnyClient() assumes that a group has members", () => {
-  assert(admitsClient(["host shop +staff all md5"]));
+  assert(admitsAnyClient(hba("host shop +staff all md5"), WITH_TLS));
 });
 
 Deno.test("admitsAnyClient() ignores a rule that does not match a router's address", () => {
-  assert(!admitsClient(["host all all 10.9.9.9/32 md5"]));
+  assert(!admitsAnyClient(hba("host all all 10.9.9.9/32 md5"), WITH_TLS));
 });
 
 Deno.test("admitsAnyClient() ignores a hostssl rule without TLS", () => {
-  assert(!admitsClient(["hostssl all all all scram-sha-256"], { hasTls: false }));
+  assert(!admitsAnyClient(hba("hostssl all all all scram-sha-256"), WITHOUT_TLS));
 });
 
 Deno.test("admitsAnyClient() is false if a reject for everybody comes first", () => {
-  assert(!admitsClient(["host all all all reject", ALLOW_ALL]));
-  assert(!admitsClient(["host all all 0.0.0.0/0 reject", "host all all 10.0.0.0/8 md5"]));
+  assert(!admitsAnyClient(hba("host all all all reject", ALLOW_ALL), WITH_TLS));
+  assert(!admitsAnyClient(hba("host all all 0.0.0.0/0 reject", "host all all 10.0.0.0/8 md5"), WITH_TLS));
 });
 
 Deno.test("admitsAnyClient() is true if a reject comes last or spares a user", () => {
-  assert(admitsClient(["host all all 10.0.0.0/8 md5", "host all all all reject"]));
-  assert(admitsClient(["host all intern all reject", ALLOW_ALL]));
+  assert(admitsAnyClient(hba("host all all 10.0.0.0/8 md5", "host all all all reject"), WITH_TLS));
+  assert(admitsAnyClient(hba("host all intern all reject", ALLOW_ALL), WITH_TLS));
 });
 
 Deno.test("admitsAnyClient() lets clients past a hostnossl reject only with TLS", () => {
-  const rules = ["hostnossl all all all reject", ALLOW_ALL];
+  const rules = hba("hostnossl all all all reject", ALLOW_ALL);
 
-  assert(admitsClient(rules, { hasTls: true }));
-  assert(!admitsClient(rules, { hasTls: false }));
+  assert(admitsAnyClient(rules, WITH_TLS));
+  assert(!admitsAnyClient(rules, WITHOUT_TLS));
 });
