@@ -13,41 +13,47 @@ const FAILOVER: ClusterPhase = { kind: "sealing", epoch: 2, attempt: { kind: "au
 const OVERDUE_MS = 600;
 const JUST_NOW_MS = 10;
 
-interface Node2 {
-  /** How long ago it has reported, or null if it never has. */
-  readonly silentMs: number | null;
-  /** Whether it has announced its shutdown. */
-  readonly away?: boolean;
-}
+/** Nodes by their IDs. A node is `away` if it has announced its shutdown. */
+const TWO_NODES = new Map([[1, { away: false }], [2, { away: false }]]);
 
-/** The interval in a cluster of two nodes, of which node 1 has just reported. */
-function pollIntervalMs(phase: ClusterPhase, { silentMs, away = false }: Node2): number {
-  const members = new Map([[1, { away: false }], [2, { away }]]);
-  const observations = new Map([[1, { silentMs: JUST_NOW_MS }]]);
-  if (silentMs !== null) observations.set(2, { silentMs });
-  return policyPollIntervalMs({ phase, members }, observations);
+/** How long ago each node has reported, by its ID. */
+function silentFor(msById: Record<number, number>): Map<number, { silentMs: number }> {
+  return new Map(Object.entries(msById).map(([id, silentMs]) => [Number(id), { silentMs }]));
 }
 
 Deno.test("the leader polls rarely while all nodes report", () => {
-  assertEquals(pollIntervalMs(STABLE, { silentMs: OVERDUE_MS - 100 }), POLICY_IDLE_POLL_MS);
+  const reports = silentFor({ 1: JUST_NOW_MS, 2: OVERDUE_MS - 100 });
+
+  assertEquals(policyPollIntervalMs({ phase: STABLE, members: TWO_NODES }, reports), POLICY_IDLE_POLL_MS);
 });
 
 Deno.test("the leader polls often once a report is overdue", () => {
-  assertEquals(pollIntervalMs(STABLE, { silentMs: OVERDUE_MS }), POLICY_FAST_POLL_MS);
+  const reports = silentFor({ 1: JUST_NOW_MS, 2: OVERDUE_MS });
+
+  assertEquals(policyPollIntervalMs({ phase: STABLE, members: TWO_NODES }, reports), POLICY_FAST_POLL_MS);
 });
 
 Deno.test("the leader polls often if a node has never reported", () => {
-  assertEquals(pollIntervalMs(STABLE, { silentMs: null }), POLICY_FAST_POLL_MS);
+  const reports = silentFor({ 1: JUST_NOW_MS });
+
+  assertEquals(policyPollIntervalMs({ phase: STABLE, members: TWO_NODES }, reports), POLICY_FAST_POLL_MS);
 });
 
 Deno.test("the leader polls rarely if a silent node has announced its shutdown", () => {
-  assertEquals(pollIntervalMs(STABLE, { silentMs: OVERDUE_MS + 300, away: true }), POLICY_IDLE_POLL_MS);
+  const members = new Map([[1, { away: false }], [2, { away: true }]]);
+  const reports = silentFor({ 1: JUST_NOW_MS, 2: OVERDUE_MS + 300 });
+
+  assertEquals(policyPollIntervalMs({ phase: STABLE, members }, reports), POLICY_IDLE_POLL_MS);
 });
 
 Deno.test("the leader polls often during a failover", () => {
-  assertEquals(pollIntervalMs(FAILOVER, { silentMs: JUST_NOW_MS }), POLICY_FAST_POLL_MS);
+  const reports = silentFor({ 1: JUST_NOW_MS, 2: JUST_NOW_MS });
+
+  assertEquals(policyPollIntervalMs({ phase: FAILOVER, members: TWO_NODES }, reports), POLICY_FAST_POLL_MS);
 });
 
 Deno.test("the leader polls often while a switchover is pending", () => {
-  assertEquals(pollIntervalMs(SWITCHOVER, { silentMs: JUST_NOW_MS }), POLICY_FAST_POLL_MS);
+  const reports = silentFor({ 1: JUST_NOW_MS, 2: JUST_NOW_MS });
+
+  assertEquals(policyPollIntervalMs({ phase: SWITCHOVER, members: TWO_NODES }, reports), POLICY_FAST_POLL_MS);
 });
