@@ -1,10 +1,10 @@
-// Tests which events are derived from two successive observations of a node. Each case changes `BASE`, in which the
+// Tests which events are derived from two successive observations of node 2. Each case changes `BASE`, in which that
 // node is a Raft follower of node 1 in term 3.
 //
 // Each change of primary begins a new epoch, which has three phases: the standbys stop streaming ("sealing"), one of
 // them is chosen ("granted"), and it accepts clients ("open").
 
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import {
   type ClusterState,
@@ -16,6 +16,7 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import { eventsBetween, type ObservedPostgres, type ObservedState } from "./diff.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const NO_LEADER = 0;
@@ -30,6 +31,7 @@ const BASE: ObservedState = {
 };
 
 const NODE_2: DatabaseNode = { ...NEW_MEMBER, id: 2, host: "10.0.0.2", port: 5432, verifier: "", version: "15.1" };
+/** The decision that node 2, the `winner`, becomes the primary of epoch 4. */
 const GRANT_TO_NODE_2: Grant = {
   epoch: 4,
   winner: { id: 2, incarnation: 9 },
@@ -39,7 +41,7 @@ const GRANT_TO_NODE_2: Grant = {
   promoted: true,
   proof: "standbys",
 };
-/** A failover from node 1 to node 2, which does not accept clients yet. */
+/** A failover from node 1 to node 2, which does not accept clients yet (`openedAtMs`). The times are arbitrary. */
 const FAILOVER: HistoryRecord = {
   epoch: 4,
   kind: "failover",
@@ -80,8 +82,8 @@ function postgresOfNode2(postgres: ObservedPostgres): Partial<ObservedState> {
   return { postgres: new Map([[2, postgres]]) };
 }
 
-function eventsOf(from: Partial<ObservedState>, to: Partial<ObservedState>): ReturnType<typeof eventsBetween> {
-  return eventsBetween({ ...BASE, ...from }, { ...BASE, ...to }, (id) => `node ${id}`);
+function nameOf(id: number): string {
+  return `node ${id}`;
 }
 
 interface Case {
@@ -89,24 +91,32 @@ interface Case {
   /** How the first observation differs from `BASE`, if at all. */
   readonly from?: Partial<ObservedState>;
   readonly to: Partial<ObservedState>;
-  /** The kinds of the expected events, in order. Their texts are in a snapshot. */
-  readonly kinds: readonly string[];
+  /** The expected events in order, each as its kind and a part of its text. */
+  readonly expected: Record<string, string>;
 }
 
 const CASES: readonly Case[] = [
-  { name: "nothing if nothing has changed", to: {}, kinds: [] },
-  { name: "the loss of the leader", to: raft({ leaderId: NO_LEADER }), kinds: ["leader"] },
+  { name: "nothing if nothing has changed", to: {}, expected: {} },
+  {
+    name: "the loss of the leader",
+    to: raft({ leaderId: NO_LEADER }),
+    expected: { leader: "No Raft leader is known" },
+  },
   {
     name: "nothing for another term without a leader",
     from: raft({ leaderId: NO_LEADER }),
     to: raft({ leaderId: NO_LEADER, term: 4 }),
-    kinds: [],
+    expected: {},
   },
-  { name: "the same leader in a later term", to: raft({ term: 5 }), kinds: ["leader"] },
+  {
+    name: "the same leader in a later term",
+    to: raft({ term: 5 }),
+    expected: { leader: "node 1 is the Raft leader in term 5" },
+  },
   {
     name: "this node's election",
     to: raft({ role: "leader", leaderId: 2, term: 4 }),
-    kinds: ["leader", "raft_role"],
+    expected: { leader: "node 2 is the Raft leader", raft_role: "This node is the Raft leader" },
   },
   {
     name: "all changes of the Raft members as one event",
@@ -118,23 +128,23 @@ const CASES: readonly Case[] = [
         { id: 4, role: "learner", address: "10.0.0.4:7400" },
       ],
     },
-    kinds: ["members"],
+    expected: { members: "node 4 joined as a learner, node 2 was removed, node 1 is a voter at 10.0.0.9:7400" },
   },
   {
     name: "a disk that is full",
     to: { isDiskFull: true },
-    kinds: ["disk"],
+    expected: { disk: "disk is full" },
   },
   {
     name: "the removal of this node",
     to: { stage: "removed", waitingFor: "It was removed" },
-    kinds: ["stage"],
+    expected: { stage: "This node is removed" },
   },
   {
     name: "the loss of the primary when sealing begins",
     from: cluster({ phase: { kind: "open", epoch: 3, switchover: null } }),
     to: cluster({ phase: { kind: "sealing", epoch: 4, attempt: { kind: "automatic" }, catchUp: null } }),
-    kinds: ["phase", "primary"],
+    expected: { phase: "Stopping replication", primary: "No primary" },
   },
   {
     name: "a failover once the new primary accepts clients",
@@ -145,12 +155,17 @@ const CASES: readonly Case[] = [
       ...onlyMember(NODE_2),
       history: [{ ...FAILOVER, openedAtMs: 1100 }],
     }),
-    kinds: ["phase", "primary", "failover", "database_node"],
+    expected: {
+      phase: "The primary is accepting connections",
+      primary: "node 2 is the primary",
+      failover: "The failover is complete",
+      database_node: "node 2 was added",
+    },
   },
   {
     name: "each changed failover setting separately",
     to: cluster({ paused: true, mode: "strict" }),
-    kinds: ["paused", "mode"],
+    expected: { paused: "failover is paused", mode: "mode is strict" },
   },
   {
     name: "each change of a node separately",
@@ -158,6 +173,7 @@ const CASES: readonly Case[] = [
     to: cluster(
       onlyMember({
         ...NODE_2,
+        // A node is away if it has announced its shutdown.
         away: true,
         maintenance: true,
         tags: { ...NODE_2.tags, nosync: true },
@@ -170,27 +186,33 @@ const CASES: readonly Case[] = [
         },
       }),
     ),
-    kinds: ["database_node", "tags", "maintenance", "task"],
+    expected: {
+      database_node: "node 2 stopped pgraft",
+      tags: "The tags of node 2 changed",
+      maintenance: "node 2 entered maintenance mode",
+      task: "The restart of node 2 is refused",
+    },
   },
   {
     name: "a standby that gets into trouble",
     from: postgresOfNode2({ role: "standby", state: "streaming", trouble: null }),
     to: postgresOfNode2({ role: "standby", state: "running", trouble: "It is 7 bytes behind" }),
-    kinds: ["postgres"],
+    expected: { postgres: "It is 7 bytes behind" },
   },
   {
     name: "nothing if only the numbers in an error change",
     from: postgresOfNode2({ role: "none", state: "failed", trouble: "7" }),
     to: postgresOfNode2({ role: "none", state: "failed", trouble: "1234" }),
-    kinds: [],
+    expected: {},
   },
 ];
 
-for (const { name, from = {}, to, kinds } of CASES) {
+for (const { name, from = {}, to, expected } of CASES) {
   Deno.test(`eventsBetween() reports ${name}`, async (t) => {
-    const events = eventsOf(from, to);
+    const events = eventsBetween({ ...BASE, ...from }, { ...BASE, ...to }, nameOf);
 
-    assertEquals(events.map(({ kind }) => kind), kinds);
+    assertEquals(events.map(({ kind }) => kind), Object.keys(expected));
+    for (const { kind, text } of events) assertStringIncludes(text, expected[kind] ?? "");
     if (events.length > 0) await assertWording(t, events.map(({ text }) => text).join("\n"));
   });
 }
@@ -206,9 +228,10 @@ Deno.test("eventsBetween() reports changed parameters without their values", asy
     atMs: 0,
   } as const;
 
-  const events = eventsOf({}, cluster({ configs: [config] }));
+  const events = eventsBetween(BASE, { ...BASE, ...cluster({ configs: [config] }) }, nameOf);
 
   assertEquals(events.map(({ kind }) => kind), ["config"]);
+  assertStringIncludes(events[0]?.text ?? "", "primary_conninfo");
   assert(!JSON.stringify(events).includes("secret"));
   await assertWording(t, events[0]?.text);
 });

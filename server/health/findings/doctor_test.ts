@@ -3,7 +3,7 @@
 //
 // Each case changes a healthy cluster of the primary n1 and the standbys n2 and n3, which run pgraft 0.10.0 and
 // PostgreSQL 17.10. In a change, `measured` and `server` describe n1's host and PostgreSQL, and `member` describes n2.
-// The pg_hba rules in `hba` are named r0, r1 and so on.
+// `each` describes any node by its ID, and `ids` lists the nodes. The pg_hba rules in `hba` are named r0, r1 and so on.
 
 import { assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../../base/mod.ts";
@@ -16,6 +16,7 @@ import type { SlotFacts } from "../measure/server_facts.ts";
 import type { DoctorJson } from "../schemas.ts";
 import { Findings } from "./findings.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const GB = 1024 ** 3;
@@ -23,6 +24,7 @@ const DAY_MS = 86_400_000;
 const SYNC = { mode: "quorum", standbys: [], required: 1, degraded: false } as const;
 const APPLIED_CONFIG = { version: 1, pending_on_primary: [], pending_restart: [], error: null };
 
+/** Runs all checks of the doctor on the changed cluster. */
 function diagnose(change: FactsChange): DoctorJson["checks"] {
   return new Findings().byCheck(factsWith({ ...change, isDoctor: true })).checks;
 }
@@ -57,12 +59,12 @@ function hosts({ memoryGb, sharedBuffers }: { memoryGb: number; sharedBuffers: s
   return { measured: { machine }, server: { sharedBuffers }, each: { 2: { machine }, 3: { machine } } };
 }
 
-/** The result of n1's attempt to connect to n2, by default to its Raft port. */
+/** The result of n1's attempt to connect to n2, by default to its Raft port. `aheadMs` describes n2's clock. */
 function linkToN2(change: Partial<LinkFacts>): FactsChange {
   return { measured: { links: [{ to: 2, port: "Raft", address: "b:7", error: null, ...change }] } };
 }
 
-/** The certificate's path has a space, which a suggested command must quote. */
+/** The certificate's path, "/a b", has a space, which a suggested command must quote. */
 function certificateExpiringIn({ days }: { days: number }): FactsChange {
   return { measured: { certificates: [{ server: "api", path: "/a b", expiresAtMs: FACTS_MS + days * DAY_MS }] } };
 }
@@ -79,11 +81,13 @@ function logicalSlot(change: Partial<SlotFacts> = {}): FactsChange {
 
 const HARMLESS: Record<string, FactsChange> = {
   "a healthy cluster": {},
+  // Tuning is advised from 1 GB of memory, and cache warming for databases from 1 GB.
   "the default shared_buffers on a small host": hosts({ memoryGb: 0.5, sharedBuffers: "128MB" }),
   "shared_buffers of a quarter of the memory": hosts({ memoryGb: 0.75, sharedBuffers: "192MB" }),
   "a small database without cache warming": { measured: { unwarmedDatabases: [{ name: "shop", bytes: GB / 2 }] } },
   "a disk with 15% of its space free": disk({ freeGb: 15, sizeGb: 100 }),
   "a disk with 15% of its inodes free": diskWithFreeInodes(150_000),
+  // The limit is one second, after subtracting half of the round trip.
   "a clock difference that a slow round trip may explain": linkToN2({ clock: { aheadMs: 1400, roundTripMs: 900 } }),
   "clear-text passwords over TLS": { hba: ["hostssl all all all password", "host all all all reject"] },
   "a replication rule after one for all databases": { hba: ["host all all all md5", "host replication b all md5"] },
@@ -92,6 +96,7 @@ const HARMLESS: Record<string, FactsChange> = {
   },
   "a certificate with more than two weeks left": certificateExpiringIn({ days: 15 }),
   "an inactive slot that pgraft manages": slot({ managed: true, active: false }),
+  // PostgreSQL copies a failover slot to the standbys. It is not usable if it is temporary or invalidated.
   "a failover slot that is not usable": logicalSlot({ isUsable: false }),
   "an inactive copy of a failover slot": logicalSlot({ active: false, isCopy: true, isUsable: false }),
   "a multixact age of one billion": { server: { oldestMultixactAge: 1e9 } },
@@ -147,7 +152,7 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: "an unreachable Raft port",
-    change: linkToN2({ error: "timeout" }),
+    change: linkToN2({ address: "b:7", error: "timeout" }),
     expected: { code: "unreachable", check: "reachability", status: "problem", member: "n1" },
     mentions: /nc -zv b 7/,
   },
@@ -159,6 +164,7 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: "a clock that is behind",
+    // The finding is about n1, so it is behind if n2 is ahead.
     change: linkToN2({ clock: { aheadMs: 1400, roundTripMs: 2 } }),
     expected: { code: "clock", check: "clocks", status: "warning", member: "n1" },
   },
@@ -207,6 +213,7 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: "less free space than max_wal_size",
+    // Half of the disk is free, but max_wal_size is 1 GB.
     change: disk({ freeGb: 0.5, sizeGb: 1 }),
     expected: { code: "disk", check: "disks", status: "warning" },
     mentions: /max_wal_size/,
@@ -236,22 +243,24 @@ const FAULTS: readonly Fault[] = [
     mentions: /df -h/,
   },
 
-  // Limits. Clients may use 95 of the 100 max_connections.
+  // Limits. The doctor advises doubling an exhausted one.
   {
     name: "a low limit of open files",
+    // At least 4096 are needed.
     change: { measured: { maxOpenFiles: 1024 } },
     expected: { code: "open_files", check: "limits", status: "warning" },
     mentions: /LimitNOFILE/,
   },
   {
     name: "the use of 80% of the connections as a warning",
-    change: { server: { connections: 76 } },
+    // `connectionLimit` is what max_connections leaves to ordinary clients.
+    change: { server: { connections: 76, connectionLimit: 95, maxConnections: 100 } },
     expected: { code: "connections", check: "limits", status: "warning" },
     mentions: /max_connections=200/,
   },
   {
     name: "the use of all connections as a problem",
-    change: { server: { connections: 95 } },
+    change: { server: { connections: 95, connectionLimit: 95, maxConnections: 100 } },
     expected: { code: "connections", check: "limits", status: "problem" },
   },
   {
@@ -330,13 +339,14 @@ const FAULTS: readonly Fault[] = [
   // Replication slots.
   {
     name: "an inactive slot",
-    change: slot({ active: false }),
+    change: slot({ name: "s", active: false }),
     expected: { code: "slot", check: "slots", status: "warning" },
     mentions: / ctl sql query -m n1 .*pg_drop_replication_slot\('s'\)/,
   },
   {
     name: "a slot that retains most of the WAL that it may",
-    change: slot({ retained_bytes: 2 * GB }),
+    // `safe_bytes` is how much more it may retain.
+    change: slot({ retained_bytes: 2 * GB, safe_bytes: GB }),
     expected: { code: "slot", check: "slots", status: "warning" },
   },
   {
@@ -468,9 +478,11 @@ for (const { name, change, expected, mentions } of FAULTS) {
 }
 
 Deno.test("the doctor names each standby that lacks a copy of a failover slot", async (t) => {
-  const findings = diagnose(logicalSlot()).flatMap((check) => check.findings);
+  // Only n1 has this slot.
+  const findings = diagnose(logicalSlot({ isFailover: true })).flatMap((check) => check.findings);
 
   assertEquals(findings.map(({ member }) => member), ["n2", "n3"]);
+  assertMatch(findings[0]?.text ?? "", /is not synchronized to n2/);
   await assertWording(t, findings[0]?.text);
 });
 

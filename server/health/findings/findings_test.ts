@@ -2,7 +2,8 @@
 // Its severity is problem, warning or notice.
 //
 // Each test changes a healthy cluster of the primary n1 and the standbys n2 and n3. In a change, `measured` and
-// `server` describe n1's host and PostgreSQL, `member` describes n2, and `each` any node by its ID.
+// `server` describe n1's host and PostgreSQL, `member` describes n2, and `each` any node by its ID. `clusterWith()`
+// returns the status of the changed cluster, with its findings, worst first. `factsWith()` returns only its facts.
 
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { NO_TAGS } from "../../../pg/cluster/mod.ts";
@@ -84,14 +85,15 @@ Deno.test("an unreachable node has one finding, whatever was last measured on it
 
 Deno.test("a node without a current report is not described as starting", () => {
   const { findings } = clusterWith({
+    // The status says "starting" for such a node, but with an error instead of progress.
     each: { 2: { state: "starting", status_message: "no status", status_code: "error" } },
   });
 
   assertEquals(findings[0]?.title, "PostgreSQL on n2 is not known to be ready");
 });
 
-Deno.test("SQL does not count a node with a problem as healthy", () => {
-  const cluster = clusterWith({ each: { 2: HUNG } });
+Deno.test("rateCluster() does not count a node with a problem as healthy", () => {
+  const cluster = clusterWith({ ids: [1, 2, 3], each: { 2: HUNG } });
 
   assertEquals(rateCluster(cluster).healthy_nodes, 2);
 });
@@ -132,11 +134,12 @@ Deno.test("only the five worst of a node's slots are reported", () => {
 Deno.test("the metrics count a node's findings of one code in one series", () => {
   const series = FINDINGS_GAUGE.read(findingsOfManySlots());
 
+  // Only the five reported findings are counted.
   assert(Array.isArray(series));
-  assertEquals(series.map(({ labels, value }) => ({ code: labels.code, value })), [{ code: "slot_lost", value: 1 }, {
-    code: "slot",
-    value: 4,
-  }]);
+  assertEquals(series.map(({ labels, value }) => ({ code: labels.code, value })), [
+    { code: "slot_lost", value: 1 },
+    { code: "slot", value: 4 },
+  ]);
 });
 
 Deno.test("an earlier failover is shown while the cluster is writable", () => {
@@ -161,7 +164,7 @@ Deno.test("an earlier failover that may have lost commits is shown even during a
   assertEquals(codesOf(findings), ["not_writable", "failover"]);
 });
 
-/** Evaluates a cluster in which n2 has this lag at this time, and returns the finding about it, if any. */
+/** Evaluates a cluster in which n2 has this lag at this time. Returns the finding, which needs 16 MB of lag. */
 function observeLag(
   findings: Findings,
   { nowMs, lagBytes }: { nowMs: number; lagBytes: number },

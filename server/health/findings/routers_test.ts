@@ -2,7 +2,8 @@
 // runs on another host, and authenticates with a token. Each router regularly connects through itself (a self-test).
 //
 // Each test changes a healthy cluster of the primary n1 and the standbys n2 and n3. In a change, `measured` describes
-// n1, and `each` any node by its ID. `routerIn(state)` is a standalone router whose self-tests are in that state.
+// n1, and `each` any node by its ID. `clusterWith()` returns the status of the changed cluster, with its findings.
+// `routerIn(state)` is a standalone router at 10.0.0.9 with the token "web", whose self-tests are in that state.
 
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { describeFinding } from "../../../cli/ctl/observe/findings.ts";
@@ -17,11 +18,14 @@ import type { FindingCode } from "../../status/finding_schemas.ts";
 import type { Measured } from "../measure/facts.ts";
 import { summarizeCluster } from "./summary.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const TIMED_OUT = CONNECT_FAILURE_TEXTS.timeout;
 const FAILING = { state: "failing", error: "timed out", outages: 1 } as const;
+/** Self-tests that fail on and off. `outages` counts the runs of failed tests in the last minute. */
 const INTERMITTENT = { state: "intermittent", error: "timed out", outages: 2 } as const;
+/** It expired in 1970. */
 const EXPIRED_CERTIFICATE = { certificate_expires_at_ms: 1 };
 
 /** What a node reports if the self-tests of its own router have this result. */
@@ -84,6 +88,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "blames the router if no other standby's router is tested",
+    // A drained router takes no clients, and does not test itself.
     change: { each: { 2: ownRouter(INTERMITTENT), 3: ownRouter({ state: "drained" }) } },
     level: "warning",
     code: "router_intermittent",
@@ -192,6 +197,7 @@ Deno.test("standalone routers raise only one warning for each token and fault", 
 
   const { findings } = clusterWith({ cluster: { routers: routersWith(...ofWeb, ofShop) } });
 
+  // The self-tests of "web" and of "shop", and the certificates of "web".
   assertEquals(findings.map(({ code, severity }) => ({ code, severity })), [
     { code: "standalone_router_failing", severity: "warning" },
     { code: "standalone_router_failing", severity: "warning" },
@@ -212,6 +218,7 @@ Deno.test("a standalone router's failing self-tests are a consequence of an unre
 });
 
 Deno.test("routers that cannot connect to a standby share one finding, which blames no node", async (t) => {
+  // Six routers, which is one more than the text names.
   const unreachableStandbys = [1, 2, 3, 4, 5, 6].map((number) => ({
     member: 2,
     standalone: { caller: "token app", host: `10.0.1.${number}` },
@@ -222,6 +229,7 @@ Deno.test("routers that cannot connect to a standby share one finding, which bla
 
   assertEquals(findings.map(({ code }) => code), ["router_standby_unreachable"]);
   assertEquals(findings[0]?.member, null);
+  assertEquals(findings[0]?.title, "several routers cannot connect to the standby n2");
   await assertWording(t, findings.map(({ title, text }) => ({ title, text })));
 });
 
@@ -249,5 +257,6 @@ Deno.test("routers that no pg_hba rule admits share one warning, which names eac
 
   assertEquals(findings.map(({ code }) => code), ["hba_router_address"]);
   assertEquals(findings[0]?.severity, "warning");
+  assertMatch(findings[0]?.title ?? "", /the routers at 10\.1\.0\.5 \(token web\), 10\.2\.0\.3 \(n3\)$/);
   await assertWording(t, findings.map(describeFinding));
 });

@@ -3,7 +3,7 @@
 //
 // Each case changes a healthy cluster of the primary n1 and the standbys n2 and n3. In a change, `measured` and
 // `server` describe n1's host and PostgreSQL, `member` describes n2, `each` any node by its ID, and `ids` lists the
-// nodes.
+// nodes. `clusterWith()` returns the status of the changed cluster, with its findings, worst first.
 
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { NO_TAGS } from "../../../pg/cluster/mod.ts";
@@ -16,6 +16,7 @@ import type { FindingCode } from "../../status/finding_schemas.ts";
 import { tagsToJson } from "../../status/node.ts";
 import { summarizeCluster } from "./summary.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const MB = 1024 ** 2;
@@ -24,7 +25,7 @@ const HOUR_MS = 3_600_000;
 const NO_SYNC_STANDBY = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
 /** The tag `nosync` keeps a node from being a synchronous standby. */
 const TAGGED_NOSYNC = { tags: tagsToJson({ ...NO_TAGS, nosync: true }) };
-/** The primary last measured that n2 flushes WAL after 1 ms, but replays it only after 30 s. */
+/** The primary's last row of pg_stat_replication for n2, with a flush_lag of 1 ms and a replay_lag of 30 s. */
 const SLOW_REPLAY_ON_N2 = { senders: [senderWith(2, 1, 30_000)] };
 const LOST_QUORUM = { code: "no_quorum", writable: false, spare_nodes: 0 } as const;
 
@@ -43,6 +44,7 @@ const CASES: readonly Case[] = [
   {
     name: "leaves advice about the setup to the doctor",
     change: {
+      // The doctor, a deeper examination on request, would report each of these.
       ids: [1, 2],
       hba: ["host all all all trust"],
       measured: { maxOpenFiles: 10, withoutTls: ["api"], weakCommits: [{ role: "app", database: null }] },
@@ -81,6 +83,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "is down if the configuration makes the primary read-only",
+    // The file that sets default_transaction_read_only.
     change: { server: { readOnlyFile: "/data/pgraft.conf" } },
     level: "down",
     code: "read_only",
@@ -189,7 +192,7 @@ const CASES: readonly Case[] = [
     code: "job",
   },
 
-  // Replication.
+  // Replication. A standby is reported once it is 16 MB or 10 seconds behind.
   {
     name: "mentions asynchronous replication without a warning",
     change: { cluster: { backup: null, sync: { mode: "off", standbys: [], required: 0, degraded: false } } },
@@ -247,7 +250,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "ignores a late replay if the standby has caught up since",
-    change: { server: SLOW_REPLAY_ON_N2 },
+    change: { member: { replay_lag_bytes: 0 }, server: SLOW_REPLAY_ON_N2 },
     level: "ok",
     code: null,
   },
@@ -270,7 +273,7 @@ const CASES: readonly Case[] = [
     advice: /pgraft ctl logs n1 --postgresql/,
   },
 
-  // Failover.
+  // Failover. A past one is shown for a day.
   {
     name: "warns while failover is paused",
     change: { cluster: { paused: true } },
@@ -280,6 +283,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "warns if no standby may be promoted",
+    // `candidates` counts the standbys that may be promoted.
     change: { candidates: 0 },
     level: "warning",
     code: "no_candidate",
@@ -348,7 +352,7 @@ const CASES: readonly Case[] = [
     advice: /base\/16384/,
   },
 
-  // Credentials.
+  // Credentials. `FACTS_MS` is the current time.
   {
     name: "warns of a certificate that is about to expire",
     change: { measured: { certificates: [{ server: "api", path: "/c.pem", expiresAtMs: FACTS_MS + HOUR_MS }] } },
@@ -395,6 +399,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "warns of an ALTER SYSTEM setting with which the server did not start",
+    // pgraft has disabled this setting in order to start the server.
     change: { server: { disabled: ["huge_pages"] } },
     level: "warning",
     code: "alter_system_disabled",

@@ -3,6 +3,8 @@
 //
 // Each test changes a healthy cluster of the primary n1 and the standbys n2 and n3. In a change, `measured` and
 // `server` describe n1's host and PostgreSQL, `each` describes any node by its ID, and `ids` lists the nodes.
+// `clusterWith()` returns the status of the changed cluster, with its findings. The code "server" means that PostgreSQL
+// on a node is not working, and "degraded" that commits have no synchronous standby.
 
 import { assert, assertEquals, assertNotEquals, assertStringIncludes } from "@std/assert";
 import type { UpgradeStage } from "../../../pg/cluster/mod.ts";
@@ -22,6 +24,7 @@ import { logFindings } from "./log.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 import { summarizeCluster } from "./summary.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const MB = 1024 ** 2;
@@ -36,7 +39,7 @@ const CUT_OFF_FROM_N1 = {
   status_message: "It does not reach PostgreSQL on node 1",
   unreachableUpstream: 1,
 } as const;
-/** A node that has stopped streaming, so that a new primary can be chosen. */
+/** A node that has stopped streaming and waits, so that a new primary can be chosen. */
 const SEALED = { state: "waiting", status_message: "Sealed" } as const;
 const STOPPED_FOR_UPGRADE = {
   role: "none",
@@ -54,6 +57,7 @@ const KEPT_FOR_ROLLBACK = {
 
 /** An inactive replication slot that pgraft has not created. */
 const FOREIGN_SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 * MB, safe_bytes: null };
+/** The slot on n1 from which n2 streams. It is close to its limit: `safe_bytes` is how much more it may retain. */
 const INACTIVE_SLOT_OF_N2 = { ...FOREIGN_SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
 const ARCHIVE_BEHIND = [{
   severity: "problem",
@@ -62,10 +66,14 @@ const ARCHIVE_BEHIND = [{
   text: "",
 }] as const;
 const NO_PRIMARY = notWritable("no_primary", { primary: null });
+/** A failover away from n1 that has just begun: no successor is chosen, and none accepts clients. */
 const N1_NOT_YET_REPLACED = failoverRecord({ agoMs: 0, from: 1, grantedAtMs: null, openedAtMs: null });
 const DEAD_PRIMARY: FactsChange = { each: { 1: DEAD }, cluster: notWritable("primary_unresponsive") };
 
-/** An upgrade from PostgreSQL 15 to 18. At the stage "open", the new version accepts clients. */
+/**
+ * An upgrade from PostgreSQL 15 to 18. At the stage "paused", the servers are stopped. At "open", the new version
+ * accepts clients. `keptId` is the standby that stays on the old version for a rollback.
+ */
 function upgradeAt(stage: UpgradeStage, { keptId }: { keptId?: number } = {}): Pick<FactsChange, "upgrade"> {
   const kept = keptId ? { id: keptId, incarnation: 1 } : null;
   return {
@@ -128,6 +136,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "a dead standby explains the lack of a failover candidate",
+    // `candidates` counts the standbys that may be promoted.
     change: { each: { 2: DEAD }, candidates: 0 },
     expected: { "node_unreachable n2": ["no_candidate"] },
   },
@@ -205,7 +214,7 @@ const CASES: readonly Case[] = [
     expected: { "no_quorum": ["server n1"] },
   },
 
-  // Exhausted resources.
+  // Exhausted resources. A wait for a CPU counts from 1000 ms, or from 250 ms on a node at its CPU limit.
   {
     name: "a primary without free connections explains refused logins",
     change: { server: { connections: 95, connectionLimit: 95 }, cluster: notWritable("logins_refused") },
@@ -323,6 +332,7 @@ Deno.test("standbys that wait for a new primary are consequences of the outage",
   const { findings } = clusterWith({ each: { 2: waiting, 3: waiting }, cluster: NO_PRIMARY });
 
   assertEquals(findings.map(({ code }) => code), ["not_writable"]);
+  assertEquals(findings[0]?.consequences.map(nameOf), ["server n2", "server n3"]);
   await assertWording(t, findings[0]?.consequences.map(({ title }) => title));
 });
 
@@ -331,6 +341,7 @@ Deno.test("a finding counts as an outage if one of its consequences is", async (
 
   assertEquals(summarizeCluster(cluster).level, "down");
   assertEquals(rateCluster(cluster).overall_status, "critical");
+  assertStringIncludes(cluster.findings[0]?.text ?? "", "Consequences: clients cannot write");
   await assertWording(t, cluster.findings[0]?.text);
 });
 
@@ -364,6 +375,7 @@ Deno.test("the doctor fails a check whose symptom is listed under a cause in ano
 
   const { checks } = new Findings().byCheck(facts);
 
+  // The hung server belongs to "nodes", but is listed as a consequence of the full disk.
   const failed = checks.filter(({ status }) => status === "problem");
   assertEquals(failed.map(({ name, findings }) => ({ name, findingCount: findings.length })), [
     { name: "nodes", findingCount: 0 },

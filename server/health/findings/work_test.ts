@@ -1,5 +1,7 @@
 // Tests which findings are expected side effects of planned work, and so raise no alert. Planned work is a bootstrap, a
-// switchover, or a join: a new standby is cloned and catches up. The cluster's primary is n1.
+// switchover, or a join: a new standby is cloned and catches up. The cluster's primary is n1. A finding with the
+// code "server" says that PostgreSQL on a node is not working. `factsWith()` describes a healthy cluster with changes,
+// in which `member` is n2.
 
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
@@ -38,40 +40,44 @@ function stateAfter(kind: HistoryRecord["kind"], { openedAtMs }: { openedAtMs: n
   return beginRecord(openState(), start, { openedAtMs });
 }
 
-/** Whether planned work excuses findings on all nodes at this time, on a node that was started at time 0. */
-function excusesAllNodes(state: ClusterState, nowMs: number): boolean {
-  const uptimeMs = nowMs;
-  return workOf(state, nowMs, uptimeMs).isForAll;
-}
+// `workOf(state, nowMs, uptimeMs)` has `isForAll` while planned work excuses findings on all nodes. A bootstrap is
+// overdue after two minutes of uptime, and a switchover after 30 seconds. A switchover that has ended counts for
+// another 10 seconds.
 
 Deno.test("a bootstrap is planned work until it is overdue", () => {
-  assert(excusesAllNodes(EMPTY_STATE, 5 * SECOND_MS));
-  assert(!excusesAllNodes(EMPTY_STATE, 10 * MINUTE_MS));
+  const [earlyMs, overdueMs] = [5 * SECOND_MS, 10 * MINUTE_MS];
+
+  assert(workOf(EMPTY_STATE, earlyMs, earlyMs).isForAll);
+  assert(!workOf(EMPTY_STATE, overdueMs, overdueMs).isForAll);
 });
 
 Deno.test("a switchover is planned work until it is overdue", () => {
   const switching = stateAfter("switchover", { openedAtMs: null });
+  const [earlyMs, overdueMs] = [5 * SECOND_MS, MINUTE_MS];
 
-  assert(excusesAllNodes(switching, 5 * SECOND_MS));
-  assert(!excusesAllNodes(switching, MINUTE_MS));
+  assert(workOf(switching, earlyMs, earlyMs).isForAll);
+  assert(!workOf(switching, overdueMs, overdueMs).isForAll);
 });
 
 Deno.test("a switchover that has ended is no longer planned work", () => {
   const switched = stateAfter("switchover", { openedAtMs: SECOND_MS });
+  const nowMs = 20 * SECOND_MS;
 
-  assert(!excusesAllNodes(switched, 20 * SECOND_MS));
+  assert(!workOf(switched, nowMs, nowMs).isForAll);
 });
 
 Deno.test("a switchover is not planned work for a node whose clock is far behind", () => {
   const switching = stateAfter("switchover", { openedAtMs: null });
+  const nowMs = -10 * MINUTE_MS;
 
-  assert(!excusesAllNodes(switching, -10 * MINUTE_MS));
+  assert(!workOf(switching, nowMs, nowMs).isForAll);
 });
 
 Deno.test("a failover is not planned work", () => {
   const failingOver = stateAfter("failover", { openedAtMs: null });
+  const nowMs = SECOND_MS;
 
-  assert(!excusesAllNodes(failingOver, SECOND_MS));
+  assert(!workOf(failingOver, nowMs, nowMs).isForAll);
 });
 
 /** The findings during the first clone of n2, the only standby. */
@@ -101,7 +107,10 @@ Deno.test("a join that blocks commits is announced as a problem", () => {
   assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["problem", "problem"]);
 });
 
-/** The severity that the metrics give to the lack of a synchronous standby, while the only standby n2 is cloned. */
+/**
+ * The severity that the metrics give to the lack of a synchronous standby ("degraded"), while the only standby n2 is
+ * cloned. `joining` lists the nodes that are cloned for the first time.
+ */
 function severityWithoutStandby({ joining }: { joining: number[] }): string | undefined {
   const facts = factsWith({ ids: [1, 2], member: CLONING });
   const sync = { ...present(facts.sync, "a sync rule"), degraded: true };

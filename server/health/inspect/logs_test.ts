@@ -12,49 +12,58 @@ const ALL = 9;
 /** A page holds at most 1 MiB. */
 const LONGER_THAN_A_PAGE = "x".repeat(1_500_000);
 
-/**
- * Reads pgraft's own log, which still has the events 5 to 7, and reduces each line to its event's number. A cursor
- * names the run of the process, which is now "b", and an event.
- */
-function agentPage(request: LogPageRequest): LogPageJson {
-  const events = [5, 6, 7].map((sequence) => ({
-    sequence,
-    atMs: 0,
-    level: "info",
-    source: "node",
-    message: String(sequence),
-  }));
-  const page = pageOfAgentLog(events, "b", request);
+/** pgraft's own log (the agent's), which has dropped the events before 5. Each message is its event's number. */
+const EVENTS = [5, 6, 7].map((sequence) => ({
+  sequence,
+  atMs: 0,
+  level: "info",
+  source: "node",
+  message: String(sequence),
+}));
+/** The ID of this run of the process. The cursor "b-7" is after event 7 of this run. */
+const RUN = "b";
+
+/** Strips the time, level and source from each line. */
+function messagesOnly(page: LogPageJson): LogPageJson {
   return { ...page, lines: page.lines.map((line) => line.slice(-1)) };
 }
 
 Deno.test("pageOfAgentLog() returns the newest lines without a cursor", () => {
-  assertEquals(agentPage({ lines: 2, after: NO_CURSOR }), { lines: ["6", "7"], cursor: "b-7", may_lack_lines: false });
+  const page = pageOfAgentLog(EVENTS, RUN, { lines: 2, after: NO_CURSOR });
+
+  assertEquals(messagesOnly(page), { lines: ["6", "7"], cursor: "b-7", may_lack_lines: false });
 });
 
 Deno.test("pageOfAgentLog() returns the cursor of the log's end if no lines are asked for", () => {
-  assertEquals(agentPage({ lines: 0, after: NO_CURSOR }), { lines: [], cursor: "b-7", may_lack_lines: false });
+  const page = pageOfAgentLog(EVENTS, RUN, { lines: 0, after: NO_CURSOR });
+
+  assertEquals(messagesOnly(page), { lines: [], cursor: "b-7", may_lack_lines: false });
 });
 
 Deno.test("pageOfAgentLog() continues after a cursor", () => {
-  assertEquals(agentPage({ lines: 2, after: "b-4" }), { lines: ["5", "6"], cursor: "b-6", may_lack_lines: false });
+  const page = pageOfAgentLog(EVENTS, RUN, { lines: 2, after: "b-4" });
+
+  assertEquals(messagesOnly(page), { lines: ["5", "6"], cursor: "b-6", may_lack_lines: false });
 });
 
 Deno.test("pageOfAgentLog() returns nothing after the newest line", () => {
-  assertEquals(agentPage({ lines: ALL, after: "b-7" }), { lines: [], cursor: "b-7", may_lack_lines: false });
-});
+  const page = pageOfAgentLog(EVENTS, RUN, { lines: ALL, after: "b-7" });
 
-Deno.test("pageOfAgentLog() reports that requested lines were dropped", () => {
-  const expected = { lines: ["5", "6", "7"], cursor: "b-7", may_lack_lines: true };
-
-  assertEquals(agentPage({ lines: ALL, after: NO_CURSOR }), expected);
-  assertEquals(agentPage({ lines: ALL, after: "b-3" }), expected);
+  assertEquals(messagesOnly(page), { lines: [], cursor: "b-7", may_lack_lines: false });
 });
 
 Deno.test("pageOfAgentLog() starts over after a cursor from an earlier run", () => {
-  const page = agentPage({ lines: ALL, after: "a-99" });
+  const page = pageOfAgentLog(EVENTS, RUN, { lines: ALL, after: "a-99" });
 
-  assertEquals(page, { lines: ["5", "6", "7"], cursor: "b-7", may_lack_lines: true });
+  assertEquals(messagesOnly(page), { lines: ["5", "6", "7"], cursor: "b-7", may_lack_lines: true });
+});
+
+Deno.test("pageOfAgentLog() reports that requested lines were dropped", () => {
+  for (const after of [NO_CURSOR, "b-3"]) {
+    const page = pageOfAgentLog(EVENTS, RUN, { lines: ALL, after });
+
+    assertEquals(messagesOnly(page), { lines: ["5", "6", "7"], cursor: "b-7", may_lack_lines: true });
+  }
 });
 
 interface ServerLog extends AsyncDisposable {
@@ -63,34 +72,10 @@ interface ServerLog extends AsyncDisposable {
   overwrite(text: string): Promise<void>;
   /** Copies the file to server.log.1, and truncates it. */
   rotate(): Promise<void>;
-  /** Reads the page after the one that was read last. */
+  /** Calls `readServerLogPage()` with the cursor of the page that was read last. */
   nextPage(lines?: number): Promise<LogPageJson>;
-  /** Reads a page without a cursor. */
+  /** Calls `readServerLogPage()` without a cursor. */
   lastPage(lines?: number): Promise<LogPageJson>;
-}
-
-/** Creates PostgreSQL's log, whose reader has a cursor from before the first line. */
-async function createServerLog(): Promise<ServerLog> {
-  const directory = await Deno.makeTempDir();
-  const path = join(directory, "server.log");
-  let cursor = NO_CURSOR;
-  const read = async (request: LogPageRequest): Promise<LogPageJson> => {
-    const page = await readServerLogPage(path, request);
-    cursor = page.cursor;
-    return page;
-  };
-  await read({ lines: ALL, after: NO_CURSOR });
-  return {
-    append: (text) => Deno.writeTextFile(path, text, { append: true }),
-    overwrite: (text) => Deno.writeTextFile(path, text),
-    async rotate(): Promise<void> {
-      await Deno.copyFile(path, `${path}.1`);
-      await Deno.truncate(path);
-    },
-    nextPage: (lines = ALL) => read({ lines, after: cursor }),
-    lastPage: (lines = ALL) => read({ lines, after: NO_CURSOR }),
-    [Symbol.asyncDispose]: () => Deno.remove(directory, { recursive: true }),
-  };
 }
 
 /** Asserts that a page has these lines, and reports no gap. */
@@ -161,6 +146,7 @@ Deno.test("readServerLogPage() splits a line that is longer than a page", async 
   const second = await log.nextPage();
 
   assertEquals(first.may_lack_lines, false);
+  // The second page has the rest of the line.
   assertLines(second, [LONGER_THAN_A_PAGE.slice(first.lines.join().length)]);
 });
 
@@ -174,3 +160,27 @@ Deno.test("readServerLogPage() skips a last line that is longer than a page, and
   assertEquals(page.may_lack_lines, true);
   assertLines(await log.nextPage(), []);
 });
+
+/** Creates PostgreSQL's log, whose reader has a cursor from before the first line. */
+async function createServerLog(): Promise<ServerLog> {
+  const directory = await Deno.makeTempDir();
+  const path = join(directory, "server.log");
+  let cursor = NO_CURSOR;
+  const read = async (request: LogPageRequest): Promise<LogPageJson> => {
+    const page = await readServerLogPage(path, request);
+    cursor = page.cursor;
+    return page;
+  };
+  await read({ lines: ALL, after: NO_CURSOR });
+  return {
+    append: (text) => Deno.writeTextFile(path, text, { append: true }),
+    overwrite: (text) => Deno.writeTextFile(path, text),
+    async rotate(): Promise<void> {
+      await Deno.copyFile(path, `${path}.1`);
+      await Deno.truncate(path);
+    },
+    nextPage: (lines = ALL) => read({ lines, after: cursor }),
+    lastPage: (lines = ALL) => read({ lines, after: NO_CURSOR }),
+    [Symbol.asyncDispose]: () => Deno.remove(directory, { recursive: true }),
+  };
+}

@@ -1,39 +1,49 @@
+// Logs and the configuration are redacted before they are shared, since they may hold secrets and users' data.
+
 import { assertEquals, assertNotMatch } from "@std/assert";
 import { redactConfig, redactDeeply, redactServerLog } from "./redaction.ts";
 
-function redactLine(line: string): string {
-  return redactServerLog([line]).join("\n");
-}
-
 Deno.test("redactServerLog() keeps a known message without user data", () => {
-  assertEquals(redactLine('12:00 [7] LOG:  listening on "::1"'), '12:00 [7] LOG:  listening on "::1"');
-  assertEquals(redactLine("LOG:  redo starts at 0/3000028"), "LOG:  redo starts at 0/3000028");
+  assertEquals(redactServerLog(['12:00 [7] LOG:  listening on "::1"']), ['12:00 [7] LOG:  listening on "::1"']);
+  assertEquals(redactServerLog(["LOG:  redo starts at 0/3000028"]), ["LOG:  redo starts at 0/3000028"]);
 });
 
 Deno.test("redactServerLog() hides a statement", () => {
-  assertEquals(redactLine("[7] STATEMENT:  select 'LOG:  x'"), "[7] STATEMENT:  [redacted]");
-  assertEquals(redactLine("LOG:  duration: 1 ms  statement: select 1"), "LOG:  duration: 1 ms  statement: [redacted]");
-  assertEquals(redactLine("LOG:  execute <unnamed>: select 1"), "LOG:  execute <unnamed>: [redacted]");
+  assertEquals(redactServerLog(["[7] STATEMENT:  select 'LOG:  x'"]), ["[7] STATEMENT:  [redacted]"]);
+  assertEquals(
+    redactServerLog(["LOG:  duration: 1 ms  statement: select 1"]),
+    ["LOG:  duration: 1 ms  statement: [redacted]"],
+  );
+  assertEquals(redactServerLog(["LOG:  execute <unnamed>: select 1"]), ["LOG:  execute <unnamed>: [redacted]"]);
 });
 
 Deno.test("redactServerLog() hides a value", () => {
-  assertEquals(redactLine("DETAIL:  Key (mail)=(x) already exists."), "DETAIL:  [redacted]");
-  assertEquals(redactLine('ERROR:  syntax error at or near "x"'), "ERROR:  syntax error at or near [redacted]");
-  assertEquals(redactLine('LOG:  parameter "a" changed to "x"'), 'LOG:  parameter "a" changed to [redacted]');
+  assertEquals(redactServerLog(["DETAIL:  Key (mail)=(x) already exists."]), ["DETAIL:  [redacted]"]);
   assertEquals(
-    redactLine('FATAL:  invalid value for parameter "a": "x"'),
-    'FATAL:  invalid value for parameter "a": [redacted]',
+    redactServerLog(['ERROR:  syntax error at or near "x"']),
+    ["ERROR:  syntax error at or near [redacted]"],
+  );
+  assertEquals(
+    redactServerLog(['LOG:  parameter "a" changed to "x"']),
+    ['LOG:  parameter "a" changed to [redacted]'],
+  );
+  assertEquals(
+    redactServerLog(['FATAL:  invalid value for parameter "a": "x"']),
+    ['FATAL:  invalid value for parameter "a": [redacted]'],
   );
 });
 
 Deno.test("redactServerLog() hides a message that it does not know", () => {
-  assertEquals(redactLine("LOG:  AUDIT: SESSION,1,1,DDL,ALTER ROLE,,,alter role a password 'x'"), "LOG:  [redacted]");
-  assertEquals(redactLine("LOG:  the card number is 4111"), "LOG:  [redacted]");
+  assertEquals(
+    redactServerLog(["LOG:  AUDIT: SESSION,1,1,DDL,ALTER ROLE,,,alter role a password 'x'"]),
+    ["LOG:  [redacted]"],
+  );
+  assertEquals(redactServerLog(["LOG:  the card number is 4111"]), ["LOG:  [redacted]"]);
 });
 
 Deno.test("redactServerLog() hides all of a line that does not begin a message", () => {
-  assertEquals(redactLine("\tLOG:  the second line of a statement"), "[redacted]");
-  assertEquals(redactLine("curl: x"), "[redacted]");
+  assertEquals(redactServerLog(["\tLOG:  the second line of a statement"]), ["[redacted]"]);
+  assertEquals(redactServerLog(["curl: x"]), ["[redacted]"]);
 });
 
 // Every secret below contains "hunt".

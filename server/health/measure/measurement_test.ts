@@ -75,6 +75,6 @@ Deno.test("refresh() starts no other measurement while one hangs", async () => {
 
   for (let scrape = 0; scrape < 3; scrape++) await refreshUntilTimeout(measurement, clock);
 
-  assertEquals(source.calls, 2);
+  assertEquals(source.calls, 2, "the first measurement, and the one that hangs");
   assertEquals(measurement.value, null);
 });

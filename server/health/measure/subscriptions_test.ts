@@ -9,7 +9,7 @@ const SAMPLE_INTERVAL_MS = 5000;
 /** With "error", the subscription receives, but has had another error since the last sample. */
 type Sample = "ok" | "disconnected" | "error" | "disabled";
 
-/** Shows a watch one sample every five seconds, and returns the seconds at which the subscription counts as failing. */
+/** Shows a watch the samples at 0, 5, 10… seconds, and returns the seconds at which the subscription is failing. */
 function failingSeconds(samples: readonly Sample[]): number[] {
   const watch = new SubscriptionWatch();
   const seconds = [];
@@ -38,10 +38,12 @@ Deno.test("a subscription fails after 10 seconds without a connection", () => {
 });
 
 Deno.test("a subscription fails after 10 seconds of errors, although it receives", () => {
+  // The first error is at 5 seconds.
   assertEquals(failingSeconds(["ok", "error", "error", "error"]), [15]);
 });
 
 Deno.test("a subscription that works on and off fails until 15 seconds after its last bad sample", () => {
+  // The first bad sample is at 0 seconds, and the last at 20.
   const samples: Sample[] = ["disconnected", "ok", "disconnected", "ok", "error", "ok", "ok", "ok", "ok"];
 
   assertEquals(failingSeconds(samples), [10, 15, 20, 25, 30]);

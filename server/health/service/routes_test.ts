@@ -8,6 +8,7 @@ import { checkExposition } from "../../../tests/kits/server/observe/exposition.t
 import { wordingOf } from "../../../tests/wording/mod.ts";
 import { postgresNotReadyReason } from "./probes.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const PROBES = [
@@ -31,6 +32,7 @@ for (const { path, expected } of PROBES) {
       const head = await ask("HEAD", path);
 
       assertEquals(head.status, 200);
+      // `ask()` wraps a body that is not JSON in `text`.
       assertEquals(head.body, { text: "" });
       assertEquals(head.headers.get("content-type"), get.headers.get("content-type"));
     }));
@@ -118,7 +120,12 @@ Deno.test("postgresNotReadyReason() says why a server accepts no clients", async
     "logins refused": postgresNotReadyReason({ ...STANDBY, loginsRefused: "a" }),
   };
 
-  for (const [name, reason] of Object.entries(reasons)) assert(reason !== null, name);
+  assertMatch(reasons["not started"] ?? "", /has not started yet/);
+  assertMatch(reasons["cloning"] ?? "", /is cloning/);
+  assertMatch(reasons["starting"] ?? "", /is starting/);
+  assertMatch(reasons["a closed primary"] ?? "", /is the primary, but is not accepting connections/);
+  assertMatch(reasons["a closed standby"] ?? "", /is streaming, but is not accepting connections/);
+  assertMatch(reasons["logins refused"] ?? "", /is rejecting all logins/);
   await assertWording(t, reasons);
 });
 
@@ -130,6 +137,7 @@ Deno.test("postgresNotReadyReason() does not reveal the server's error message",
   const reason = postgresNotReadyReason(report);
 
   assert(reason !== null);
+  assertMatch(reason, /^PostgreSQL is stopped/);
   assert(!reason.includes(secret));
   await assertWording(t, reason);
 });

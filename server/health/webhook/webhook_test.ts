@@ -1,7 +1,7 @@
 // Tests what the webhook is told. A finding is something that an operator should know about the cluster's health. It is
 // announced when it begins and when it ends. Messages wait in a replicated outbox until they are delivered.
 
-import { assert, assertEquals, assertNotEquals, assertNotMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotEquals, assertNotMatch } from "@std/assert";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { FACTS_MS, type FactsChange, factsWith, measuredWith } from "../../../tests/kits/server/facts_kit.ts";
 import { wordingOf } from "../../../tests/wording/mod.ts";
@@ -19,9 +19,11 @@ import {
 } from "./state.ts";
 import { readLocalState } from "./webhook.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const TARGET = { url: "https://chat.example.com/hooks/KEY", secret: "whsec_a2V5" };
+/** `epoch` counts the changes of primary. Its value is arbitrary in these tests. */
 const EMPTY_OUTBOX = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
 
 /** By default, a problem of the node n2. */
@@ -58,7 +60,7 @@ interface Situation {
   readonly symptoms?: AnnouncedFinding[];
 }
 
-/** The notifications that are due, each as "began" or "ended", the code, and whom it concerns. */
+/** The keys from `findingNotifications()`: "began" or "ended", the finding's code, and whom it concerns. */
 function due({ announced = [], current = [], symptoms = [] }: Situation): string[] {
   return [...findingNotifications(announced, current, symptoms).keys()];
 }
@@ -80,6 +82,7 @@ Deno.test("a finding is announced again if it returns to an earlier severity", (
   let outbox = EMPTY_OUTBOX;
 
   for (const current of [FULL_DISK, LOW_DISK, FULL_DISK]) {
+    // `open` has the findings that were announced and have not ended, and `count` counts all messages so far.
     for (const notification of findingNotifications(outbox.open, [current], []).values()) {
       outbox = applyToWebhook(outbox, { type: "add", count: outbox.count, message: message(notification) });
     }
@@ -101,6 +104,7 @@ Deno.test("a finding does not end while it remains as a symptom", () => {
 });
 
 Deno.test("a finding does not end while its node is unreachable", () => {
+  // Nobody can tell whether the disk is still full.
   assertEquals(due({ announced: [FULL_DISK], current: [finding("node_unreachable")] }), ["began node_unreachable n2"]);
 });
 
@@ -131,6 +135,7 @@ Deno.test("a finding ends while an unrelated one is present", () => {
 });
 
 Deno.test("a finding does not end while the outage of PostgreSQL hides it", () => {
+  // "server" means that PostgreSQL on the node is not working, and "not_writable" that the cluster takes no writes.
   assert(!endsDespite(finding("lag"), finding("server")));
   assert(!endsDespite(finding("wraparound"), finding("server")));
   assert(!endsDespite(clusterFinding("one_zone"), clusterFinding("not_writable")));
@@ -143,6 +148,7 @@ Deno.test("a finding that is detected without PostgreSQL ends during its outage"
 });
 
 Deno.test("a finding does not end while another node has it with the same subject", () => {
+  // A finding's `subject` identifies what it is about, where that is not the node itself.
   const onN2 = finding("wraparound", { subject: "primary" });
 
   assert(!endsDespite(onN2, { ...onN2, member: "n3" }));
@@ -183,6 +189,7 @@ Deno.test("a finding ends if the new primary has it for another subscription or 
 });
 
 Deno.test("a finding about a node's own certificate does not continue on the new primary", () => {
+  // In 100 hours, which is within the two weeks that raise a warning.
   const expiresAtMs = FACTS_MS + 100 * 3_600_000;
   const expiring: FactsChange = { measured: { certificates: [{ server: "api", path: "", expiresAtMs }] } };
 
@@ -198,10 +205,12 @@ Deno.test("the failing routers of each token are a finding of their own", () => 
 });
 
 Deno.test("a finding that merely expires after a day is not called resolved", async (t) => {
+  // This finding is shown for a day, whether or not its cause is resolved.
   const announced = [finding("no_redundancy")];
 
   const [notification] = findingNotifications(announced, [], []).values();
 
+  assertMatch(notification?.text ?? "", /^no longer reported: /);
   await assertWording(t, notification?.text);
 });
 
@@ -225,17 +234,20 @@ Deno.test("the possible loss of an unfinished forced failover is announced with 
     failover({ epoch: 4, openedAtMs: 400 }),
   ];
   const lastAnnouncedEpoch = 1;
+  const nameOfNode = String;
 
-  const changes = primaryChangeNotifications(history, lastAnnouncedEpoch, String);
+  const changes = primaryChangeNotifications(history, lastAnnouncedEpoch, nameOfNode);
 
-  assertEquals(changes.map(({ atMs, notification }) => ({ atMs, severity: notification.severity })), [{
-    atMs: 300,
-    severity: "problem",
-  }, { atMs: 400, severity: "warning" }]);
+  assertEquals(changes.map(({ atMs, notification }) => ({ atMs, severity: notification.severity })), [
+    { atMs: 300, severity: "problem" },
+    { atMs: 400, severity: "warning" },
+  ]);
+  assertMatch(changes[0]?.notification.text ?? "", /Commits may be missing, because the failover was forced/);
+  assertMatch(changes[1]?.notification.text ?? "", /No acknowledged commit was lost/);
   await assertWording(t, changes.map(({ notification }) => notification.text));
 });
 
-/** An outbox that was given one message too many. Their IDs count from "0". */
+/** An outbox that was given one message too many, all about one finding. It has dropped "0", so "1" is the oldest. */
 function overfilledOutbox(): typeof EMPTY_OUTBOX {
   let outbox = EMPTY_OUTBOX;
   for (let count = 0; count <= MAX_WAITING_MESSAGES; count++) {
@@ -263,6 +275,7 @@ Deno.test("the outbox remembers a finding once, however often it was announced",
 Deno.test("the outbox ignores a message from a former leader, whose count is outdated", () => {
   const before = overfilledOutbox();
 
+  // A message carries the number of earlier messages that its sender knows of. The true number is above 100.
   const after = applyToWebhook(before, { type: "add", count: 7, message: message({ id: "late" }) });
 
   assertEquals(after, before);
@@ -297,6 +310,7 @@ const LONG_MESSAGE_WITH_MENTIONS = message({ text: `<!channel> @everyone ${"x".r
 Deno.test("webhookBody() has the text both in Slack's field and in Discord's", () => {
   const body = JSON.parse(webhookBody(LONG_MESSAGE_WITH_MENTIONS, CHAT_HOST));
 
+  // Discord reads `content`, and Slack reads `text`.
   assertEquals(body.content, body.text);
 });
 
@@ -354,5 +368,6 @@ Deno.test("a damaged outbox file is logged without its content", async () => {
   const { log } = await readOutboxFile(DAMAGED_OUTBOX);
 
   assertNotEquals(log, "");
+  // That is the end of the secret.
   assertNotMatch(log, /a2V5/);
 });
