@@ -7,6 +7,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { type ApiTestNode, type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const KEY = btoa("a");
@@ -31,6 +32,7 @@ Deno.test("a put answers with nothing but etcd's header", () =>
     const { cluster_id = "", raft_term = "", ...rest } = header;
     assertMatch(cluster_id, /^[1-9]\d{0,19}$/, "a 64-bit number");
     assertMatch(raft_term, /^[1-9]\d*$/);
+    // The node has the ID 1.
     assertEquals(rest, { member_id: "1", revision: "1" });
   }));
 

@@ -6,7 +6,7 @@ import { exportKeys } from "./export.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
 
-/** Enough keys for an export of several commands. */
+/** Enough keys for an export of several commands, each of which holds about 256 KiB. */
 const KEY_COUNT = 10_050;
 
 function apply(kv: KvMachine, data: Uint8Array): void {
@@ -37,8 +37,10 @@ function restore(file: ReturnType<typeof joinCommands>, kv = createKvMachine()):
 Deno.test("exportKeys() leaves out writes after its start, even during a Raft snapshot", () => {
   const kv = createFilledStore();
   const recordsAtStart = allRecords(kv);
+  // The snapshot stays unread, and so in progress.
   kv.createSnapshot(0);
 
+  // `commands` is lazy. Before it is read, the key that sorts last is changed, and a new one is added.
   const { commands } = exportKeys(kv);
   put(kv, "key9999");
   put(kv, "later");

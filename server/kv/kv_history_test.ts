@@ -24,7 +24,7 @@ function put(machine: KvMachine, key: string, value = ""): void {
   apply(machine, { type: "put", key, value, returnPrevious: false });
 }
 
-/** Reads all revisions starting at `from`, or returns null if they were compacted. */
+/** Calls `changes()` until it has all revisions starting at `from`. Returns null if they were compacted. */
 function follow(machine: KvMachine, { from, prefix = "" }: { from: number; prefix?: string }): KvRevision[] | null {
   const seen: KvRevision[] = [];
   let after = from - 1;
@@ -95,7 +95,9 @@ Deno.test("changes() returns only the changes of matching keys", () => {
 });
 
 Deno.test("changes() returns nothing after the newest revision", () => {
-  assertEquals(follow(createSampleStore(), { from: 7 }), []);
+  const machine = createSampleStore();
+
+  assertEquals(follow(machine, { from: machine.revision() + 1 }), []);
 });
 
 Deno.test("changes() returns nothing after a future revision", () => {
@@ -130,6 +132,7 @@ Deno.test("a revision that is too large for the history is compacted entirely", 
   const machine = createKvMachine();
   for (let n = 0; n <= MAX_HISTORY_CHANGES; n++) put(machine, `k${n}`);
 
+  // This one revision has a change for each key, which is one more than the history holds.
   apply(machine, { type: "delete_all" });
 
   const tooLarge = machine.revision();
@@ -142,7 +145,7 @@ Deno.test("a revision that is too large for the history is compacted entirely", 
 Deno.test("the history holds at most 32 MiB", () => {
   const machine = createStoreWithRevisions(40, "x".repeat(1024 * 1024));
 
-  // Each change holds its value and the one before, so it is a little larger than 2 MiB.
+  // Each change holds its value and the one before, so it is a little larger than 2 MiB, and 16 do not fit.
   assertEquals(machine.revision() - machine.oldestRevision() + 1, 15);
   assertEquals(follow(machine, { from: machine.oldestRevision() })?.length, 15);
 });
@@ -152,10 +155,12 @@ Deno.test("changes() ends a batch at 64 KiB", () => {
 
   const batch = machine.changes(0, withPrefix(""));
 
-  // A record counts as 128 bytes plus its key and value, and a change has two records.
+  // A record counts as 128 bytes plus its key and value, and a change has the records before and after it.
+  const changeBytes = 2 * (128 + "k".length);
+  const changesToReachLimit = Math.ceil(64 * 1024 / changeBytes);
   assert(batch.type === "changes");
-  assertEquals(batch.revisions.length, 255);
-  assertEquals(batch.through, 255);
+  assertEquals(batch.revisions.length, changesToReachLimit);
+  assertEquals(batch.through, changesToReachLimit);
 });
 
 Deno.test("changes() ends a batch after scanning 1024 changes, even if none matches", () => {

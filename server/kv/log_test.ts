@@ -7,6 +7,7 @@ import { type ApiTestNode, withNode } from "../../tests/kits/server/api/api_kit.
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { HTTP_API } from "../../tests/wording/patterns/http_api.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 /** Text, bytes that are not UTF-8, and an empty entry. */
@@ -54,6 +55,7 @@ Deno.test("a read of a missing entry fails with the bounds of the log", (t) =>
     assertEquals(status, 404);
     assertEquals(body.first_index, 1);
     assertEquals(body.last_index, 3);
+    assertMatch(String(body.detail), /^Entry 4 does not exist yet/);
     await assertWording(t, body.detail);
   }));
 

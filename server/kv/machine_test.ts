@@ -1,6 +1,8 @@
 // Tests the key-value state machine, partly by comparing it with a simple model under seeded random operations. As in
 // etcd, each change creates the next revision, from 1 on. A snapshot is a lazy sequence of pieces, and belongs to the
-// index of the last Raft log entry that was applied.
+// index of the last Raft log entry that was applied. `digest()` is a hash of the store's content.
+//
+// The model and the generator of random operations are at the end of this file.
 
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { type Random, randomBelow, seededRandom } from "../../base/mod.ts";
@@ -8,96 +10,8 @@ import { wordingOf } from "../../tests/wording/mod.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 import { decodeKvResult, encodeKvOperation, type KvOperation, type KvRecord, type KvResult } from "./operation.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
-
-/** A minimal reference model of the key-value store. */
-interface ReferenceKv {
-  readonly records: Map<string, KvRecord>;
-  revision: number;
-}
-
-function emptyModel(): ReferenceKv {
-  return { records: new Map(), revision: 0 };
-}
-
-/** All records, in order of key. */
-function sortedRecords(model: ReferenceKv): KvRecord[] {
-  return [...model.records.values()].sort((a, b) => a.key < b.key ? -1 : 1);
-}
-
-function modelSet(model: ReferenceKv, key: string, value: string): void {
-  model.revision += 1;
-  const before = model.records.get(key);
-  model.records.set(key, {
-    key,
-    value,
-    createRevision: before?.createRevision ?? model.revision,
-    modRevision: model.revision,
-    version: (before?.version ?? 0) + 1,
-    createdAtMs: 0,
-    updatedAtMs: 0,
-  });
-}
-
-function modelDelete(model: ReferenceKv, keys: readonly string[]): KvResult {
-  const deleted = keys.filter((key) => model.records.has(key));
-  for (const key of deleted) model.records.delete(key);
-  if (deleted.length > 0) model.revision += 1;
-  return { type: "delete", revision: model.revision, deleted: deleted.length };
-}
-
-/** The operations that the model supports. */
-type ModelOperation = Extract<KvOperation, { type: "put" | "delete" | "delete_all" | "compare_and_set" }>;
-
-/** Applies an operation to the model and returns the expected result. */
-function modelApply(model: ReferenceKv, operation: ModelOperation): KvResult {
-  if (operation.type === "delete") return modelDelete(model, [operation.key]);
-  if (operation.type === "delete_all") return modelDelete(model, [...model.records.keys()]);
-  const before = model.records.get(operation.key) ?? null;
-  if (operation.type === "put") {
-    modelSet(model, operation.key, operation.value);
-    const previous = operation.returnPrevious ? before : null;
-    return { type: "put", revision: model.revision, previous };
-  }
-  const { expected } = operation;
-  const succeeded = expected.type === "value"
-    ? before?.value === expected.value
-    : (before?.modRevision ?? 0) === expected.modRevision;
-  if (succeeded && operation.value !== null) {
-    modelSet(model, operation.key, operation.value);
-  } else if (succeeded) {
-    modelDelete(model, [operation.key]);
-  }
-  return { type: "compare_and_set", revision: model.revision, succeeded, current: succeeded ? null : before };
-}
-
-/** Picks one of `keys` distinct keys. Each ends with the highest byte, an edge case for prefixes. */
-function randomKey(random: Random, keys: number): string {
-  return `k${randomBelow(random, keys)}\xff`;
-}
-
-/** Generates a random operation: about half are puts, a quarter deletes, and a quarter compare-and-sets. */
-function randomOperation(random: Random, keys: number, model: ReferenceKv): ModelOperation {
-  const key = randomKey(random, keys);
-  const value = `v${randomBelow(random, 3)}`;
-  const returnPrevious = randomBelow(random, 2) === 0;
-  const dice = randomBelow(random, 100);
-  if (dice < 50) return { type: "put", key, value, returnPrevious };
-  // Rarely, so that the store has time to grow.
-  if (dice === 50 && randomBelow(random, 10) === 0) return { type: "delete_all" };
-  if (dice < 75) return { type: "delete", key };
-
-  // A compare-and-set with the value null deletes its key.
-  const newValue = randomBelow(random, 4) === 0 ? null : value;
-  if (dice < 85) {
-    const expected = { type: "value", value: `v${dice % 3}` } as const;
-    return { type: "compare_and_set", key, expected, value: newValue };
-  }
-  // Mostly the key's true revision, so that the condition holds. Otherwise 0, which means absent, or 1.
-  const trueRevision = model.records.get(key)?.modRevision ?? 0;
-  const modRevision = dice < 95 ? trueRevision : dice % 2;
-  return { type: "compare_and_set", key, expected: { type: "mod_revision", modRevision }, value: newValue };
-}
 
 function apply(machine: KvMachine, operation: KvOperation): KvResult {
   const data = encodeKvOperation(operation);
@@ -117,6 +31,7 @@ function allKeys(machine: KvMachine): string[] {
   return allRecords(machine).map(({ key }) => key);
 }
 
+/** A store with these keys, each with the value "1". Each takes one revision and one index of the Raft log. */
 function storeWith(...keys: string[]): KvMachine {
   const machine = createKvMachine();
   for (const key of keys) put(machine, key, "1");
@@ -152,6 +67,7 @@ function runRandomOperations(random: Random, keys: number): { machine: KvMachine
   return { machine, model };
 }
 
+/** `keys` is the number of distinct keys. The seeds in this file are arbitrary. */
 const WORKLOADS = [
   { name: "a few keys", keys: 20, seeds: [2, 4, 6, 8, 10, 12, 14, 16, 18, 20] },
   { name: "many keys", keys: 3000, seeds: [1, 3, 5, 7, 9, 11, 13, 15, 17, 19] },
@@ -176,6 +92,7 @@ for (const { name, keys, seeds } of WORKLOADS) {
 
       for (let read = 0; read < 50; read++) {
         const key = randomKey(random, keys);
+        // From the empty prefix up to four characters.
         const prefixLength = read % 5;
         const prefix = key.slice(0, prefixLength);
         const matches = sortedRecords(model).filter((record) => record.key.startsWith(prefix));
@@ -194,8 +111,7 @@ for (const { name, keys, seeds } of WORKLOADS) {
 /** A store and a model that are filled alike. `change()` applies further random operations to both. */
 function busyStore(
   random: Random,
-  keys: number,
-  maxValueBytes: number,
+  { keys, maxValueBytes }: { keys: number; maxValueBytes: number },
 ): { machine: KvMachine; model: ReferenceKv; change(count: number): void } {
   const machine = createKvMachine();
   const model = emptyModel();
@@ -211,6 +127,7 @@ function busyStore(
   return { machine, model, change };
 }
 
+/** Either fills a store enough for a snapshot of several pieces. */
 const SNAPSHOT_WORKLOADS = [
   { name: "large values", keys: 300, maxValueBytes: 3000, seeds: [1, 2, 3, 5] },
   { name: "many keys", keys: 6000, maxValueBytes: 1, seeds: [4] },
@@ -220,7 +137,7 @@ for (const { name, keys, maxValueBytes, seeds } of SNAPSHOT_WORKLOADS) {
   Deno.test(`a snapshot of ${name} shows the state at its start, whatever is applied between its pieces`, () => {
     for (const seed of seeds) {
       const random = seededRandom(seed);
-      const { machine, model, change } = busyStore(random, keys, maxValueBytes);
+      const { machine, model, change } = busyStore(random, { keys, maxValueBytes });
 
       // The second round shows that a snapshot does not disturb the next one.
       for (let round = 0; round < 2; round++) {
@@ -297,18 +214,18 @@ Deno.test("restoreFromSnapshot() refuses a damaged snapshot without changing the
   assert(first && second);
   const unknownVersion = 9;
   const damagedSnapshots = {
-    "nothing": [],
-    "the last piece is missing": pieces.slice(0, -1),
-    "a piece twice": [first, first],
-    "swapped pieces": [second, first],
-    "a cut piece": [first.slice(0, -1)],
-    "another version": [Uint8Array.of(unknownVersion, ...first.subarray(1))],
+    "nothing": { damaged: [], error: "truncated" },
+    "the last piece is missing": { damaged: pieces.slice(0, -1), error: "truncated" },
+    "a piece twice": { damaged: [first, first], error: "out of order" },
+    "swapped pieces": { damaged: [second, first], error: "out of order" },
+    "a cut piece": { damaged: [first.slice(0, -1)], error: "corrupted" },
+    "another version": { damaged: [Uint8Array.of(unknownVersion, ...first.subarray(1))], error: "unsupported version" },
   };
 
   const messages: Record<string, string> = {};
-  for (const [name, damaged] of Object.entries(damagedSnapshots)) {
+  for (const [name, { damaged, error }] of Object.entries(damagedSnapshots)) {
     const machine = storeWith("old");
-    messages[name] = assertThrows(() => restore(damaged, index, machine), Error).message;
+    messages[name] = assertThrows(() => restore(damaged, index, machine), Error, error).message;
 
     assertEquals(machine.get("old")?.value, "1");
     assertEquals(machine.getLastAppliedIndex(), 1);
@@ -318,15 +235,23 @@ Deno.test("restoreFromSnapshot() refuses a damaged snapshot without changing the
 
 const VALID_PUT = encodeKvOperation({ type: "put", key: "a", value: "1", returnPrevious: false });
 
-/** An operation is a byte for its type, then its fields. Numbers are varints, and a string begins with its length. */
+// An operation is a byte for its type, then its fields. A string begins with its length. A number is a varint, in which
+// a byte from 128 up means that another follows. A put has a key, a value, a boolean and an optional time.
+const PUT = 0;
+const DELETE = 1;
+const LETTER_A = 97;
+const STRING_A = [1, LETTER_A];
+const EMPTY_STRING = [0];
+const VARINT_200 = [200, 1];
+
 const MALFORMED_OPERATIONS = {
   "no bytes": [],
-  "an unknown type": [99, 0, 1, 97, 0],
-  "an invalid boolean": [0, 1, 97, 0, 128, 0],
+  "an unknown type": [99, ...EMPTY_STRING, ...STRING_A, 0],
+  "an invalid boolean": [PUT, ...STRING_A, ...EMPTY_STRING, 128, 0],
   "its last byte missing": VALID_PUT.slice(0, -1),
   "a trailing byte": [...VALID_PUT, 0],
-  "a length beyond its end": [0, 200, 1, 97],
-  "an endless number": [1, ...Array(12).fill(0xff)],
+  "a length beyond its end": [PUT, ...VARINT_200, LETTER_A],
+  "an endless number": [DELETE, ...Array(12).fill(0xff)],
 };
 
 for (const [flaw, bytes] of Object.entries(MALFORMED_OPERATIONS)) {
@@ -510,3 +435,94 @@ Deno.test("a snapshot preserves a record's times", () => {
   assertEquals(copy.get("a"), machine.get("a"));
   assertEquals(copy.digest(), machine.digest());
 });
+
+// The model, and the random operations that are applied to it.
+
+/** A minimal reference model of the key-value store. */
+interface ReferenceKv {
+  readonly records: Map<string, KvRecord>;
+  revision: number;
+}
+
+function emptyModel(): ReferenceKv {
+  return { records: new Map(), revision: 0 };
+}
+
+/** All records, in order of key. */
+function sortedRecords(model: ReferenceKv): KvRecord[] {
+  return [...model.records.values()].sort((a, b) => a.key < b.key ? -1 : 1);
+}
+
+function modelSet(model: ReferenceKv, key: string, value: string): void {
+  model.revision += 1;
+  const before = model.records.get(key);
+  model.records.set(key, {
+    key,
+    value,
+    createRevision: before?.createRevision ?? model.revision,
+    modRevision: model.revision,
+    version: (before?.version ?? 0) + 1,
+    createdAtMs: 0,
+    updatedAtMs: 0,
+  });
+}
+
+function modelDelete(model: ReferenceKv, keys: readonly string[]): KvResult {
+  const deleted = keys.filter((key) => model.records.has(key));
+  for (const key of deleted) model.records.delete(key);
+  if (deleted.length > 0) model.revision += 1;
+  return { type: "delete", revision: model.revision, deleted: deleted.length };
+}
+
+/** The operations that the model supports. */
+type ModelOperation = Extract<KvOperation, { type: "put" | "delete" | "delete_all" | "compare_and_set" }>;
+
+/** Applies an operation to the model and returns the expected result. */
+function modelApply(model: ReferenceKv, operation: ModelOperation): KvResult {
+  if (operation.type === "delete") return modelDelete(model, [operation.key]);
+  if (operation.type === "delete_all") return modelDelete(model, [...model.records.keys()]);
+  const before = model.records.get(operation.key) ?? null;
+  if (operation.type === "put") {
+    modelSet(model, operation.key, operation.value);
+    const previous = operation.returnPrevious ? before : null;
+    return { type: "put", revision: model.revision, previous };
+  }
+  const { expected } = operation;
+  const succeeded = expected.type === "value"
+    ? before?.value === expected.value
+    : (before?.modRevision ?? 0) === expected.modRevision;
+  if (succeeded && operation.value !== null) {
+    modelSet(model, operation.key, operation.value);
+  } else if (succeeded) {
+    modelDelete(model, [operation.key]);
+  }
+  return { type: "compare_and_set", revision: model.revision, succeeded, current: succeeded ? null : before };
+}
+
+/** Picks one of `keys` distinct keys. Each ends with the highest byte, an edge case for prefixes. */
+function randomKey(random: Random, keys: number): string {
+  return `k${randomBelow(random, keys)}\xff`;
+}
+
+/** Generates a random operation: about half are puts, a quarter deletes, and a quarter compare-and-sets. */
+function randomOperation(random: Random, keys: number, model: ReferenceKv): ModelOperation {
+  const key = randomKey(random, keys);
+  const value = `v${randomBelow(random, 3)}`;
+  const returnPrevious = randomBelow(random, 2) === 0;
+  const dice = randomBelow(random, 100);
+  if (dice < 50) return { type: "put", key, value, returnPrevious };
+  // Rarely, so that the store has time to grow.
+  if (dice === 50 && randomBelow(random, 10) === 0) return { type: "delete_all" };
+  if (dice < 75) return { type: "delete", key };
+
+  // A compare-and-set with the value null deletes its key.
+  const newValue = randomBelow(random, 4) === 0 ? null : value;
+  if (dice < 85) {
+    const expected = { type: "value", value: `v${dice % 3}` } as const;
+    return { type: "compare_and_set", key, expected, value: newValue };
+  }
+  // Mostly the key's true revision, so that the condition holds. Otherwise 0, which means absent, or 1.
+  const trueRevision = model.records.get(key)?.modRevision ?? 0;
+  const modRevision = dice < 95 ? trueRevision : dice % 2;
+  return { type: "compare_and_set", key, expected: { type: "mod_revision", modRevision }, value: newValue };
+}

@@ -6,6 +6,7 @@ import { randomBelow, seededRandom } from "../../base/mod.ts";
 import { wordingOf } from "../../tests/wording/mod.ts";
 import { type LogEntry, ReplicatedLog } from "./replicated_log.ts";
 
+/** Compares the exact wording of a text with its snapshot in tests/wording/snapshots. */
 const assertWording = wordingOf(import.meta.url);
 
 const UNLIMITED = 1e9;
@@ -48,6 +49,7 @@ function logWithModel(
 
   function append(count: number): void {
     for (let i = 0; i < count; i++) {
+      // Mostly small entries, and rarely a large one. The exact sizes are arbitrary.
       const isLarge = randomBelow(random, 200) === 0;
       const size = randomBelow(random, isLarge ? 150_000 : 60);
       const data = String.fromCharCode(randomBelow(random, 256)).repeat(size);
@@ -71,6 +73,7 @@ const RETENTIONS: [name: string, retention: Retention][] = [
   ["5000 entries", { maxEntries: 5000 }],
 ];
 
+// Each row uses its index as the seed.
 for (const [seed, [name, retention]] of RETENTIONS.entries()) {
   Deno.test(`a snapshot of a log that retains ${name} is independent of appends between its pieces`, () => {
     const { log, model, append } = logWithModel(retention, seed);
@@ -97,6 +100,7 @@ for (const [seed, [name, retention]] of RETENTIONS.entries()) {
 }
 
 Deno.test("a restored log continues exactly like the original", () => {
+  // The long entries of the original reach the limit of bytes first, and the short ones after it that of entries.
   const retention = { maxEntries: 700, maxBytes: 6000 };
   const log = logOf(retention);
   for (let i = 0; i < 3000; i++) log.append(`entry ${i}`, TERM);
@@ -112,12 +116,13 @@ Deno.test("a restored log continues exactly like the original", () => {
 
 Deno.test("a truncated snapshot leaves the log unchanged", async (t) => {
   const origin = logOf();
+  // Large enough for a snapshot of several pieces.
   for (let i = 0; i < 5; i++) origin.append("x".repeat(40_000), TERM);
   const withoutLastPiece = [...origin.snapshot()].slice(0, -1);
   const log = logOf();
   log.append("old", TERM);
 
-  const error = assertThrows(() => restore(log, withoutLastPiece), RangeError);
+  const error = assertThrows(() => restore(log, withoutLastPiece), RangeError, "the data is truncated");
 
   await assertWording(t, error.message);
   assertEquals(allEntries(log), [{ position: 1, term: TERM, data: "old" }]);

@@ -68,6 +68,7 @@ Deno.test("HEAD of a key has no body", () =>
   withTwoRecords(async ({ ask }) => {
     const response = await ask("HEAD", "/v1/kv/a/c");
 
+    // `ask()` wraps a body that is not JSON in `text`.
     assertOk(response, { text: "" });
   }));
 
@@ -101,7 +102,7 @@ Deno.test("DELETE removes a key", () =>
 
 Deno.test("a second DELETE of a key creates no revision", () =>
   withTwoRecords(async ({ ask }) => {
-    await ask("DELETE", "/v1/kv/a/b");
+    await ask("DELETE", "/v1/kv/a/b"); // Creates revision 4.
 
     const response = await ask("DELETE", "/v1/kv/a/b");
 
@@ -111,6 +112,7 @@ Deno.test("a second DELETE of a key creates no revision", () =>
 Deno.test("exact_key reaches the keys that a URL's path cannot hold", () =>
   withNode(async ({ ask }) => {
     for (const key of [".", ".."]) {
+      // A URL would resolve these as directories. The "-" is a placeholder.
       const path = `/v1/kv/-?exact_key=${key}`;
 
       await ask("PUT", path, { value: "v" });
