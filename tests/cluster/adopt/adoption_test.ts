@@ -12,55 +12,7 @@ import { connectPostgres, type PgCluster, type PgClusterOptions, type PgNode } f
 import { findProgram } from "../../kits/programs.ts";
 import { testSteps } from "../ordered_steps.ts";
 
-async function createRow(socket: string, tablespaceDir: string): Promise<void> {
-  using boss = await connectPostgres({ address: { socket }, user: "boss" });
-  await boss.query(`create tablespace space location '${tablespaceDir}'`);
-  await boss.query("create table kept (id int) tablespace space; insert into kept values (7)");
-}
-
-/**
- * Creates a cleanly stopped database without pgraft. It has the superuser "boss", timeline 2, two settings of its own,
- * and one row in a tablespace.
- */
-async function createExistingDatabase(dataDir: string): Promise<void> {
-  const owner = ownerOf("postgres");
-  const space = `${dataDir}.space`;
-  for (const directory of [dataDir, space]) {
-    await Deno.mkdir(directory, { mode: 0o700 });
-    if (owner) await Deno.chown(directory, owner.uid, owner.gid);
-  }
-
-  await runAsNodeUser(findProgram("initdb"), "-D", dataDir, "-U", "boss", "-A", "trust", "-N");
-  await Deno.writeTextFile(join(dataDir, "postgresql.conf"), "work_mem = 7MB\nsynchronous_commit = off\n", {
-    append: true,
-  });
-  // Starting as a standby and promoting moves it to timeline 2.
-  await Deno.writeTextFile(join(dataDir, "standby.signal"), "");
-  // It listens only on a socket in its own directory, so any port will do.
-  const options = `-c listen_addresses= -k ${dataDir} -p 1`;
-  const log = join(dataDir, "by_hand.log");
-  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "-o", options, "-l", log, "start");
-  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "promote");
-
-  await createRow(join(dataDir, ".s.PGSQL.1"), space);
-  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-m", "fast", "-w", "stop");
-}
-
-/** Checks the row and `work_mem`. Retries the login, because a server accepts it a moment after it is reported. */
-async function assertHasRowAndSetting({ id, port }: PgNode): Promise<void> {
-  const [row] = await until(async () => {
-    using boss = await connectPostgres({ address: { host: "127.0.0.1", port }, user: "boss" });
-    const { rows } = await boss.query(
-      "select (select string_agg(id::text, ',') from kept), current_setting('work_mem')",
-    );
-    return rows;
-  }, { what: `node ${id} accepts its superuser` });
-
-  const [keptIds, workMem] = row ?? [];
-  assertEquals(keptIds, "7");
-  assertEquals(workMem, "7MB");
-}
-
+/** Three nodes, unless a test gives a `size`. The steps begin without waiting for a primary. */
 const ADOPTING_CLUSTER: PgClusterOptions = {
   // With a hand-written list of members, all start together and must find the one that has data. With pgraft init, the
   // first node would bootstrap alone.
@@ -73,6 +25,7 @@ testSteps("a new cluster in which node 2 has a database", {
   ...ADOPTING_CLUSTER,
   // Without TLS, PostgreSQL warns about this rule. That must not block a failover.
   hba: ["hostssl all all 10.0.0.0/8 reject"],
+  // It is on timeline 2, and has one row and the settings work_mem = 7MB and synchronous_commit = off.
   prepare: (root) => createExistingDatabase(join(root, "node2.pg")),
 }, async (cluster, step) => {
   const adopter = cluster.node(2);
@@ -110,7 +63,7 @@ testSteps("a new cluster in which node 2 has a database", {
   });
 
   await step("keeps the data and the settings in its first failover", async () => {
-    // An epoch is one primary's term of office.
+    // An epoch is one primary's term of office. untilWritable() waits for the primary of a later one.
     const firstEpoch = 1;
 
     await adopter.kill();
@@ -162,3 +115,55 @@ testSteps("a new cluster in which two nodes have a database", {
     assertEquals(primary.id, 1);
   });
 });
+
+async function createRow(socket: string, tablespaceDir: string): Promise<void> {
+  using boss = await connectPostgres({ address: { socket }, user: "boss" });
+  await boss.query(`create tablespace space location '${tablespaceDir}'`);
+  await boss.query("create table kept (id int) tablespace space; insert into kept values (7)");
+}
+
+/**
+ * Creates a cleanly stopped database without pgraft. It has the superuser "boss", timeline 2, two settings of its own,
+ * and one row in a tablespace.
+ */
+async function createExistingDatabase(dataDir: string): Promise<void> {
+  const owner = ownerOf("postgres");
+  const space = `${dataDir}.space`;
+  for (const directory of [dataDir, space]) {
+    await Deno.mkdir(directory, { mode: 0o700 });
+    if (owner) await Deno.chown(directory, owner.uid, owner.gid);
+  }
+
+  await runAsNodeUser(findProgram("initdb"), "-D", dataDir, "-U", "boss", "-A", "trust", "-N");
+  await Deno.writeTextFile(join(dataDir, "postgresql.conf"), "work_mem = 7MB\nsynchronous_commit = off\n", {
+    append: true,
+  });
+  // Starting as a standby and promoting moves it to timeline 2.
+  await Deno.writeTextFile(join(dataDir, "standby.signal"), "");
+  // It listens only on a socket in its own directory, so any port will do.
+  const options = `-c listen_addresses= -k ${dataDir} -p 1`;
+  const log = join(dataDir, "by_hand.log");
+  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "-o", options, "-l", log, "start");
+  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-w", "promote");
+
+  await createRow(join(dataDir, ".s.PGSQL.1"), space);
+  await runAsNodeUser(findProgram("pg_ctl"), "-D", dataDir, "-m", "fast", "-w", "stop");
+}
+
+/**
+ * Checks the row and `work_mem` of {@linkcode createExistingDatabase}. Retries the login, because a server accepts it a
+ * moment after it is reported.
+ */
+async function assertHasRowAndSetting({ id, port }: PgNode): Promise<void> {
+  const [row] = await until(async () => {
+    using boss = await connectPostgres({ address: { host: "127.0.0.1", port }, user: "boss" });
+    const { rows } = await boss.query(
+      "select (select string_agg(id::text, ',') from kept), current_setting('work_mem')",
+    );
+    return rows;
+  }, { what: `node ${id} accepts its superuser` });
+
+  const [keptIds, workMem] = row ?? [];
+  assertEquals(keptIds, "7");
+  assertEquals(workMem, "7MB");
+}

@@ -38,6 +38,7 @@ Deno.test("after the adoption of a server without TLS", async (t) => {
     await server.query("create table archived (); select pg_switch_wal()");
     await until(() => server.run("grep -x HOME=/ pg/environment"), { what: "archive_command runs" });
 
+    // The operator's shell had this variable when it ran pgraft adopt.
     await server.runFailing("grep ARCHIVE_KEY pg/environment");
   });
 
@@ -66,6 +67,7 @@ Deno.test("after the adoption of a server without TLS", async (t) => {
   });
 
   await t.step("the server's own user name map still works", async () => {
+    // The map staff lets the OS user nobody log in as app.
     await server.run(loginAs("app", server));
   });
 

@@ -6,6 +6,8 @@
  * `SourceServer` is a plain PostgreSQL with a shell. Its data directory is `pg/data`, in which its setup script runs,
  * and pgraft's nodes live in `node1`, `node2` and so on. `run()` and `adopt()` fail unless their command succeeds.
  *
+ * `adoptKilledBefore()` runs `pgraft adopt`, and kills it just before the internal step with the given name.
+ *
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
@@ -36,6 +38,7 @@ async function withShellInDataDir(server: SourceServer, action: () => Promise<un
 Deno.test("the adoption of a server with an operator's leftovers", async (t) => {
   const step = orderedSteps(t);
   await using server = await SourceServer.startLocal({ network: "127.59.7", port: 25907 }, SET_UP);
+  // --accept overrides a preflight check, here the one about how the superuser logs in.
   const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --accept hba.superuser --yes`;
 
   await step("passes its dry run although a shell is in the data directory", async () => {
@@ -53,6 +56,7 @@ Deno.test("the adoption of a server with an operator's leftovers", async (t) => 
   await step("succeeds after that rollback", () => server.adopt(flags));
 
   await step("does not turn a trust rule for a group into one for everybody", async () => {
+    // SET_UP trusts only the group admins. Everybody else must pass peer authentication.
     await server.runRefusedPsql(`cd /; runuser -u nobody -- psql -p ${server.port} -U postgres -c ''`);
   });
 
@@ -89,6 +93,7 @@ Deno.test("a source that was made read-only keeps that setting in the cut-over",
 
 /** Raises max_connections on the source, which makes its standby pause the replay. */
 async function pauseReplay(source: SourceServer): Promise<void> {
+  // Any value above the default of 100 would do.
   await source.query("alter system set max_connections = 120");
   await source.control("restart");
   await until(() => source.run("grep 'recovery has paused' node1/data/adoption/copy.log"), {
@@ -145,6 +150,7 @@ Deno.test("--undo drops only its own slots, including that of a machine that has
   await source.adoptKilledBefore("progress", flags);
   source.kill("node2");
   await until(() => source.run("rm -r node2; echo removed"), { what: "the second machine is empty" });
+  // This slot is somebody else's.
   await source.query("select pg_create_physical_replication_slot('adopt_other')");
 
   await source.adopt("--undo");

@@ -54,6 +54,7 @@ const SET_UP = [CUSTOM_SETTINGS, SERVER_CERTIFICATE, REVOKED_CERTIFICATE, USER_N
 /** A query whose result depends on datestyle, timezone, work_mem and track_commit_timestamp. */
 const PROBE_SQL = `select '01/02/2026'::date, timestamptz '2026-03-01 23:30Z'::date, current_setting('work_mem'),
   (select pg_xact_commit_timestamp(xmin) is not null from kept)`;
+/** With CUSTOM_SETTINGS, the day precedes the month, and 23:30 UTC is already the next day in Berlin. */
 const EXPECTED_PROBE_RESULT = "2026-02-01|2026-03-02|7MB|t";
 
 /** Prints the configuration files, and the names of any files that pgraft has added. */
@@ -83,6 +84,7 @@ true`);
 /** Starts nodes 2 and 3 with the join tokens in the output of the adoption. */
 async function joinNodes(server: SourceServer, adoptionOutput: string): Promise<void> {
   for (const [index, [, token]] of [...adoptionOutput.matchAll(/--join (\S+)/g)].entries()) {
+    // Node 1 is the adopted server.
     const node = index + 2;
     const host = `${server.network}.${node}`;
     const addresses = `--address ${host} --postgresql-listen ${host}:${server.port}`;
@@ -134,6 +136,7 @@ Deno.test("the adoption of a heavily customized server under write load", async 
   });
 
   await step("keeps rejecting a revoked client certificate", async () => {
+    // This is the certificate of REVOKED_CERTIFICATE.
     const tls = "sslmode=require sslcert=pg/app.crt sslkey=pg/app.key";
 
     const output = await server.runRefusedPsql(`psql "host=${server.host} port=${server.port} user=app ${tls}" -c ''`);
@@ -146,6 +149,7 @@ Deno.test("the adoption of a heavily customized server under write load", async 
       `openssl s_client -starttls postgres -connect ${server.host}:${server.port} </dev/null`,
     );
 
+    // SERVER_CERTIFICATE has this common name.
     assertMatch(handshake, /CN ?= ?shop/);
   });
 
@@ -200,6 +204,7 @@ async function assertRollsBack(server: SourceServer, ledger: Ledger, originalFil
   assertEquals(await server.run("find node1 -type f ! -name pgraft.log"), "");
 }
 
+/** Internal steps of `pgraft adopt`. `adoptKilledBefore()` kills the command just before the one it is given. */
 const ADOPTION_STEPS = ["stopServer", "takeOverData", "start", "awaitPrimary"];
 const ROLLBACK_STEPS = ["releaseServer", "restoreServer", "clearNodeDirectory", "removeRecord"];
 
@@ -210,6 +215,7 @@ Deno.test("an adoption that does not complete", async (t) => {
   const originalFiles = await server.run(PRINT_FILES);
 
   await step("is blocked by a certificate that does not name the node", async () => {
+    // The certificate names 127.59.1.1 to 127.59.1.3, but this server is at 127.59.2.1.
     const output = await server.adoptFailing(`${flagsOf(server, OWN_CERTIFICATE)} --dry-run`);
 
     assertMatch(output, /node1: .*postgresql.advertise/);

@@ -7,6 +7,8 @@
  * and pgraft's nodes live in `node1`, `node2` and so on. `run()` and `adopt()` fail unless their command succeeds.
  * A ledger is a set of clients that keep inserting rows, and remember which were acknowledged.
  *
+ * `adoptKilledBefore()` runs `pgraft adopt`, and kills it just before the internal step with the given name.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
@@ -73,6 +75,7 @@ function readInodes(source: SourceServer): Promise<string> {
 }
 
 async function assertPasswordInNoFile(source: SourceServer): Promise<void> {
+  // grep fails if it finds nothing. The start of the password is the same in a URL, where its colon is encoded.
   await source.runFailing("grep -rlF s3cret node*");
 }
 
@@ -122,6 +125,7 @@ Deno.test("the migration of a server to three nodes under write load", async (t)
 
     const restoredHost = await source.backUpAndRestore(survivingNode, ledger);
 
+    // SET_UP has given the source this time zone.
     assertEquals(await source.query("show timezone", restoredHost), "Europe/Berlin");
   });
 });
@@ -157,6 +161,7 @@ async function killNodeAndDropItsSlot(source: SourceServer): Promise<void> {
 /** Starts a migration, and kills its cut-over before each step in turn. Returns the source's final WAL position. */
 async function interruptCutOver(source: SourceServer): Promise<string> {
   await source.adopt(migrationFlags(source));
+  // As with adoptKilledBefore(), KILL_AT names the step before which the command is killed.
   await source.run(cutOverWith("stop"), KILLED, { KILL_AT: "stopReplica" });
   const lsn = await source.run(PRINT_CHECKPOINT_LSN);
   for (const killedAt of ["takeOverData", "requireSourceDown", "start"]) {
@@ -173,6 +178,7 @@ Deno.test("a migration that goes wrong", async (t) => {
   const dryRun = await step("lists all blockers at once in its dry run", async () => {
     const output = await dryRunWithBlockers(source);
 
+    // The source needs a missing library, has an unlogged table, and trusts the superuser in its second hba rule.
     assertMatch(output, /library \$libdir\/missing/);
     assertMatch(output, /--accept unlogged_tables/);
     assertMatch(output, /--accept hba.rule2/);
@@ -194,6 +200,7 @@ Deno.test("a migration that goes wrong", async (t) => {
   });
 
   await step("promotes nothing even if it is given the crashed source's last checkpoint", async () => {
+    // The guide's command is pgraft adopt --cut-over --at 0/5000028.
     const flags = docBlock("docs/start/migrate.md#at", {
       "pgraft adopt": "",
       "0/5000028": `$(${PRINT_CHECKPOINT_LSN})`,

@@ -5,6 +5,8 @@
  * `SourceServer` is a plain PostgreSQL with a shell. Its data directory is `pg/data`, in which its setup script runs,
  * and pgraft's nodes live in `node1`, `node2` and so on. `run()` and `adopt()` fail unless their command succeeds.
  *
+ * `adoptKilledBefore()` runs `pgraft adopt`, and kills it just before the internal step with the given name.
+ *
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
@@ -40,6 +42,7 @@ Deno.test("a rollback never leaves the server down", async (t) => {
     await server.adoptKilledBefore("stopServer", flags);
     await beginSlowShutdown(server);
 
+    // The shutdown may end only after the rollback has run into it.
     const rollback = server.adopt("--undo");
     await until(() => server.run("grep 'FATAL.*is shutting down' pg/server.log"), {
       what: "the rollback tries to connect",
@@ -78,6 +81,7 @@ Deno.test("a server with traces of its past", async (t) => {
 
     await server.adopt("--undo");
 
+    // The server began without TLS. It could not start with ssl on if the rollback had removed the certificate.
     assertEquals(await server.query("show ssl"), "on");
   });
 });

@@ -12,7 +12,7 @@ import { startLedger } from "../../kits/postgres/mod.ts";
 import { orderedSteps } from "../../kits/steps.ts";
 import { SourceServer } from "./source_server.ts";
 
-/** Gives the server WAL segments of 64 MB, instead of the default 16 MB. */
+/** Gives the server WAL segments of 64 MB, instead of the default 16 MB. min_wal_size must be at least two of them. */
 const SET_UP = `printf '%s\\n' 'min_wal_size = 128MB' >>postgresql.conf
 runuser -u postgres -- pg_resetwal --wal-segsize=64 .`;
 
