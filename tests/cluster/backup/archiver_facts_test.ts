@@ -12,6 +12,7 @@ import { withInspectQuery } from "../../../server/postgres/inspect.ts";
 import { LIMIT_MS, PROGRAMS, STANDALONE, waitUntil, withInstances } from "../../kits/pg/instance/instance_kit.ts";
 import { orderedSteps } from "../../kits/steps.ts";
 
+/** Far more than the two minutes that a segment may wait before archiving counts as failing. */
 const HOUR_MS = 3_600_000;
 
 function isArchiveFailing(instance: Instance): Promise<boolean> {
@@ -39,6 +40,7 @@ async function finishSegment(instance: Instance): Promise<string> {
 Deno.test("an archive_command that is not found", (t) =>
   withInstances(async (kit) => {
     const step = orderedSteps(t);
+    // This file does not exist until the last step.
     const command = join(kit.root, "push");
     const { instance } = await kit.make("a", {
       parameters: new Map([["archive_mode", "on"], ["archive_command", command]]),

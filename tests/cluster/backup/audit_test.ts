@@ -6,6 +6,9 @@
  * without a `parent` is a full one. A preview is a temporary read-only server that is restored from the archive.
  * `untilRestorable()` waits until the archive has every commit, and returns the output of `backup list`.
  *
+ * A cluster takes its first backup by itself. `runBackupCtl()` runs `pgraft ctl backup`, and fails unless that
+ * succeeds.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
@@ -38,9 +41,27 @@ import { EXIT_FAILURE, FIRST_PART, NO_SCHEDULED_VERIFY, queryPreview } from "./s
 const FAST_AUDITS = { "backup-audit-interval": "2s", ...NO_SCHEDULED_VERIFY };
 const SECOND_PART = "00000001";
 const PAGE_BYTES = 8192;
+/** An arbitrary number of rows that fills several pages. */
 const COLD_ROWS = 5000;
 /** The number of archiver rounds that must pass without an upload. */
 const IDLE_ROUNDS = 5;
+
+Deno.test("the backup status reflects the contents of the repository", async (t) => {
+  const step = orderedSteps(t);
+  await using repository = await createTestRepository();
+  await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...FAST_AUDITS } }, async (cluster) => {
+    await untilRestorable(cluster);
+
+    await idleSteps(cluster, step);
+    await step("lost metadata and recent WAL are uploaded again", () => reuploadsLostObjects(cluster, repository));
+    await lostPartSteps(cluster, repository, step);
+    await corruptedPartSteps(cluster, repository, step);
+    await expirySteps(cluster, step);
+    await corruptStandbySteps(cluster, step);
+    await switchoverSteps(cluster, step);
+    await corruptPageSteps(cluster, step);
+  });
+});
 
 /** Returns the directory of the cluster's current archive. */
 async function archiveOf(cluster: PgCluster, repository: TestRepository): Promise<string> {
@@ -78,7 +99,7 @@ async function newestFileIn(folder: string): Promise<string> {
 }
 
 async function hasReuploadedWal(archive: string): Promise<boolean> {
-  // A WAL object that is uploaded again gets this prefix.
+  // A WAL folder's name starts with a number that identifies its writer. The number 0 is reserved for repairs.
   return (await listWalKeys(archive)).some((key) => key.startsWith("wal/00000000-"));
 }
 
@@ -113,6 +134,7 @@ async function lostPartSteps(cluster: PgCluster, repository: TestRepository, ste
 
     const status = await untilBackups(cluster, "a new backup is taken", ({ backups }) => backups.length === 2);
 
+    // Backups are listed from oldest to newest.
     const [_damaged, replacement] = status.backups;
     assertEquals(replacement?.parent, null);
     assertEquals(replacement?.damage, null);
@@ -250,7 +272,7 @@ async function switchoverSteps(cluster: PgCluster, step: Step): Promise<void> {
 async function corruptPageSteps(cluster: PgCluster, step: Step): Promise<void> {
   const path = await createColdTable(cluster, "rot");
   const { primary } = await cluster.settled();
-  // Any change within the first page invalidates its checksum.
+  // The range and the value are arbitrary: any change within the first page invalidates its checksum.
   await overwrite(join(primary.dataDir, path), { from: 8000, to: 8004, byte: 7 });
 
   await step("a corrupt page on the primary marks the backup", async () => {
@@ -277,23 +299,6 @@ async function corruptPageSteps(cluster: PgCluster, step: Step): Promise<void> {
     assertEquals(health?.problems, []);
   });
 }
-
-Deno.test("the backup status reflects the contents of the repository", async (t) => {
-  const step = orderedSteps(t);
-  await using repository = await createTestRepository();
-  await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...FAST_AUDITS } }, async (cluster) => {
-    await untilRestorable(cluster);
-
-    await idleSteps(cluster, step);
-    await step("lost metadata and recent WAL are uploaded again", () => reuploadsLostObjects(cluster, repository));
-    await lostPartSteps(cluster, repository, step);
-    await corruptedPartSteps(cluster, repository, step);
-    await expirySteps(cluster, step);
-    await corruptStandbySteps(cluster, step);
-    await switchoverSteps(cluster, step);
-    await corruptPageSteps(cluster, step);
-  });
-});
 
 /** Archives one row of `notes` intact, and a second in corrupted WAL objects. Returns an LSN between the two. */
 async function corruptWalAfterFirstRow(cluster: PgCluster, repository: TestRepository): Promise<string> {
@@ -323,6 +328,7 @@ Deno.test("a restore from an archive with corrupted WAL", async (t) => {
     await step("succeeds if its target is before the corruption", async () => {
       const rows = await queryPreview(node, `pgraft restore --preview --to ${lastIntactLsn}`, countNotes);
 
+      // Of the two rows, only the first is in intact WAL.
       assertEquals(rows, [["1"]]);
     });
 

@@ -14,6 +14,7 @@ import { createTestRepository, finishSegments, onPrimary, untilRestorable } from
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { NO_SCHEDULED_VERIFY } from "./support.ts";
 
+/** An arbitrary small number. */
 const SEGMENTS_PER_BATCH = 4;
 
 /** Creates a directory for the nodes on another file system than `path`, until `stack` is disposed. */
@@ -59,6 +60,7 @@ Deno.test("unarchived WAL survives the loss of its copy on another disk", async 
     await repository.setBlocked(false);
 
     const { archive } = await untilRestorable(cluster);
+    // A gap is a range of WAL that the archive lacks. The replication slot has kept the segment in pg_wal.
     assertEquals(archive?.gaps, []);
   });
 });

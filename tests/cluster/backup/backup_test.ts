@@ -36,6 +36,23 @@ import { EXIT_FAILURE } from "./support.ts";
 import { BACKUP } from "../../wording/patterns/backup.ts";
 import { RESTORE } from "../../wording/patterns/restore.ts";
 
+Deno.test("a cluster with a backup repository", async (t) => {
+  await using repository = await createTestRepository();
+  await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags } }, (cluster) =>
+    // A step's further elements name the programs without which it is skipped.
+    runSteps(t, cluster, [
+      ["tests its first backup automatically", testsItsFirstBackup],
+      ["lists that backup as tested", listsTheTestedBackup],
+      // From steps.ts: after a few changes, the incremental backup must be under a quarter of the full one's size.
+      ["stores only changed pages in an incremental backup", makesIncrementalBackup],
+      ["recovers a dropped table from a read-only preview", recoversDroppedTable, "pg_dump", "psql"],
+      ["removes the preview's data afterwards", hasRemovedThePreview, "pg_dump", "psql"],
+      ...REFUSALS,
+      ...keyRotationSteps(repository),
+      ...restoreSteps(repository),
+    ]));
+});
+
 async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
   const { jobs } = await untilBackups(
     cluster,
@@ -43,6 +60,7 @@ async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
     ({ jobs }) => jobs.some(({ kind, state }) => kind === "test" && /done|failed/.test(state)),
   );
 
+  // Even an empty cluster has thousands of pages.
   assertMatch(jobs.at(-1)?.text ?? "", /\d{4} page checksums were verified/);
 }
 
@@ -68,6 +86,7 @@ async function createAndDropOrders(cluster: PgCluster): Promise<string> {
 async function recoversDroppedTable(cluster: PgCluster): Promise<void> {
   const beforeDrop = await createAndDropOrders(cluster);
   const node = cluster.node(2);
+  // The runbook's command is pgraft ctl backup restore --time 14:05:30.
   const restoreCommand = docBlock("docs/runbooks/point-in-time-recovery.md#rescue", { "14:05:30": beforeDrop });
 
   await withPreview(node, restoreCommand, async (session, socketDir) => {
@@ -137,6 +156,7 @@ function keyRotationSteps(repository: TestRepository): ClusterStep[] {
       await untilKeyCount(cluster, { keys: 2 });
     }],
     ["rejects a manifest that was forged with the retired key", async (cluster) => {
+      // This rewrites the newest backup's manifest, with valid checksums, until the step ends.
       await using forged = await forgeObject(cluster, repository, "manifest", present(retiredKey, "a key"));
 
       const error = await ctlError(cluster, "backup verify");
@@ -144,6 +164,7 @@ function keyRotationSteps(repository: TestRepository): ClusterStep[] {
       assertMatch(error, new RegExp(`${forged.name} uses the retired key .* forged`));
     }],
     ["replaces the forged backup with a valid one", async (cluster) => {
+      // One more backup has followed the rotation. This waits for a second.
       await untilBackups(cluster, "another backup replaces it", ({ backups }) => backups.length > backupsBefore + 1);
       await untilRestorable(cluster);
 
@@ -152,6 +173,7 @@ function keyRotationSteps(repository: TestRepository): ClusterStep[] {
   ];
 }
 
+/** Waits until node 1 has at least so many backup keys, and returns them. */
 function untilKeyCount(cluster: PgCluster, { keys }: { keys: number }): ReturnType<typeof untilKeys> {
   return untilKeys(cluster, keys);
 }
@@ -181,6 +203,8 @@ function restoreSteps(repository: TestRepository): ClusterStep[] {
         keyBefore = (await untilRestorable(cluster)).backup_key;
         contentBefore = await onPrimary(cluster, CONTENT_QUERY);
 
+        // This blocks the repository, fails over under writes, unblocks it, checks for missing WAL, and kills all
+        // nodes.
         archivedRows = await losesTheSite(cluster, repository.setBlocked);
       },
     ],
@@ -229,19 +253,3 @@ function restoreSteps(repository: TestRepository): ClusterStep[] {
     }],
   ];
 }
-
-Deno.test("a cluster with a backup repository", async (t) => {
-  await using repository = await createTestRepository();
-  await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags } }, (cluster) =>
-    // A step's further elements name the programs without which it is skipped.
-    runSteps(t, cluster, [
-      ["tests its first backup automatically", testsItsFirstBackup],
-      ["lists that backup as tested", listsTheTestedBackup],
-      ["stores only changed pages in an incremental backup", makesIncrementalBackup],
-      ["recovers a dropped table from a read-only preview", recoversDroppedTable, "pg_dump", "psql"],
-      ["removes the preview's data afterwards", hasRemovedThePreview, "pg_dump", "psql"],
-      ...REFUSALS,
-      ...keyRotationSteps(repository),
-      ...restoreSteps(repository),
-    ]));
-});

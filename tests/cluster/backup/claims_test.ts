@@ -5,6 +5,9 @@
  * that it renews periodically. A clone shares the repository but has no network. Only the live cluster writes to the
  * table `real`, and only the clone has the table `rehearsed`. The steps of each test run in order on one cluster.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`. A
+ * preview is a temporary read-only server that is restored from the archive.
+ *
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
@@ -35,6 +38,7 @@ import { EXIT_FAILURE, firstStandby, NO_SCHEDULED_VERIFY, queryPreview, restorab
 
 /** The programs that isolate a clone. */
 const CLONE_PROGRAMS = ["unshare", "ip"];
+/** An arbitrary number of rows for the table `real`. */
 const ROW_COUNT = "3000";
 const COUNT_ROWS = "select count(*) from real";
 
@@ -79,6 +83,7 @@ async function runRecoverySteps(t: Deno.TestContext, live: PgCluster, clone: Clo
   await writers.untilAcknowledged(1);
 
   await step(t, "recover refuses on the clone, because the archive is still growing", async () => {
+    // recover() returns "EXIT_CODE: OUTPUT".
     assertMatch(await clone.recover(`--lost=${otherIds}`), ARCHIVE.stillGrowing);
   });
 
@@ -123,6 +128,7 @@ async function runSeparationSteps(t: Deno.TestContext, live: PgCluster, clone: C
 
     const rows = await queryPreview(live.node(1), command, countRowsAndFindRehearsed);
 
+    // The snapshot precedes the rows of `real`, and clone.serve() has created `rehearsed`.
     assertEquals(rows, [["0 true"]]);
   });
 
@@ -151,6 +157,7 @@ testOnLiveCluster("a clone of all nodes with an outdated claim gives up the arch
   const originalArchive = await restorableArchiveId(live);
   const listFiles = (): Promise<string[]> => readdir(join(repository.path, originalArchive), { recursive: true });
   await using clone = await ClonedMachine.snapshot(live.nodes);
+  // This renewal, which the snapshot has missed, makes the clone's claim outdated.
   await untilClaimRenewed(repository, originalArchive);
   const filesBefore = await listFiles();
 
@@ -201,6 +208,7 @@ testOnLiveCluster("a clone that mounts the repository read-only leaves it alone"
   const guideCommand = docBlock("docs/operate/backups.md#read-only", { "/mnt/backups/shop": repository.path });
   const mountReadOnly = guideCommand.replace("sudo ", "").trim();
   await writeAndArchiveRows(live);
+  // The clone runs this script before each of its pgraft commands.
   await using clone = await ClonedMachine.snapshot([await firstStandby(live)], mountReadOnly);
 
   await runRecoverySteps(t, live, clone);

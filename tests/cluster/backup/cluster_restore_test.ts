@@ -24,6 +24,79 @@ import { followBackupGuide } from "./guide.ts";
 import { EXIT_FAILURE } from "./support.ts";
 import { installProgram, runWithoutNode } from "./without_node.ts";
 
+Deno.test("a cluster created by init is restored from the repository and the key alone", async (t) => {
+  await using repository = await createTestRepository();
+  await using shell = await openInitShell();
+  // The lost cluster, shop, encrypted its backups, and had this history:
+  // - Before the base backup: the rows 1 to 5, and the key `early` with the value 1.
+  // - Before the recovery target: the key `late`, row 6, the token grafana, work_mem=7MB, synchronous_mode=strict,
+  //   failover_timeout=20s, and the removal of the pg_hba rule `door`.
+  // - Afterwards: the token was revoked, work_mem and synchronous_mode changed again, and all rows were deleted.
+  const { recoveryTarget, token } = await runAndLoseCluster(shell, repository);
+  const first = shell.machine("a");
+
+  /**
+   * Runs the runbook's restore command on the first new machine, with the words in `replacements` replaced. It is
+   * `pgraft restore --repository s3://backups/shop --to latest --backup-key-file /media/safe/backup_keys`.
+   */
+  const restore = (replacements: Record<string, string>, exitCode = 0): Promise<string> => {
+    const command = docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
+      "s3://backups/shop": repository.path,
+      "/media/safe": shell.root,
+      ...replacements,
+    });
+    return shell.run(`${command.trim()} ${first.flags}`, exitCode);
+  };
+
+  await t.step("a restore with a wrong key is refused", async () => {
+    await Deno.writeTextFile(join(shell.root, "wrong"), generateBackupKey().secret, { mode: 0o600 });
+
+    const output = await restore({ backup_keys: "wrong" }, EXIT_FAILURE);
+
+    assertMatch(output, /unknown key/);
+  });
+
+  await t.step("a restore to a time before the first backup is refused", async () => {
+    const output = await restore({ latest: "2020-01-01T00:00Z" }, EXIT_FAILURE);
+
+    assertMatch(output, /Cannot restore 2020/);
+  });
+
+  await t.step("the refused restores leave the machine empty", async () => {
+    assertEquals(await pathExists(first.directory), false);
+  });
+
+  await t.step("a restore under another name says that backups are off, without suggesting a setup", async () => {
+    const output = await shell.run(
+      `pgraft restore --repository ${repository.path} --backup-key-file backup_keys --to latest ` +
+        `--cluster-name rehearsal ${shell.machine("rehearsal").flags}`,
+    );
+
+    assertMatch(output, BACKUP.none);
+    assertNotMatch(output, /backup setup/);
+  });
+
+  const restoreOutput = await restore({ latest: recoveryTarget });
+
+  await t.step("a restore to the recovery target reports what it has and has not restored", () => {
+    assertMatch(restoreOutput, /with synchronous mode strict/);
+    assertMatch(restoreOutput, /revoked after the recovery target.*: grafana/);
+    // The key-value store comes from the base backup, which has only `early`.
+    assertMatch(restoreOutput, /keys: 1$/m);
+    assertMatch(restoreOutput, /^Not restored: /m);
+  });
+
+  await t.step("the restored cluster has a new secret", async () => {
+    assertNotEquals(await shell.run(`cat ${first.directory}/secret`), await shell.run("cat old_secret"));
+  });
+
+  await t.step("the configuration file is that of the lost cluster", async () => {
+    assertMatch(await Deno.readTextFile(first.config), /^name = shop$[^]*^encrypt = true$/m);
+  });
+
+  await runRestoredClusterSteps(t, shell, first, { restoreOutput, token });
+});
+
 function ctl(shell: InitShell, machine: InitMachine, args: string): Promise<string> {
   return shell.run(`pgraft ctl --config ${machine.config} ${args}`);
 }
@@ -163,70 +236,6 @@ async function runRestoredClusterSteps(
     await eventually(shell, "a backup is made", () => ctl(shell, first, "backup create"));
   });
 }
-
-Deno.test("a cluster created by init is restored from the repository and the key alone", async (t) => {
-  await using repository = await createTestRepository();
-  await using shell = await openInitShell();
-  const { recoveryTarget, token } = await runAndLoseCluster(shell, repository);
-  const first = shell.machine("a");
-
-  /** Runs the runbook's restore command on the first new machine, with the words in `replacements` replaced. */
-  const restore = (replacements: Record<string, string>, exitCode = 0): Promise<string> => {
-    const command = docBlock("docs/runbooks/point-in-time-recovery.md#restore", {
-      "s3://backups/shop": repository.path,
-      "/media/safe": shell.root,
-      ...replacements,
-    });
-    return shell.run(`${command.trim()} ${first.flags}`, exitCode);
-  };
-
-  await t.step("a restore with a wrong key is refused", async () => {
-    await Deno.writeTextFile(join(shell.root, "wrong"), generateBackupKey().secret, { mode: 0o600 });
-
-    const output = await restore({ backup_keys: "wrong" }, EXIT_FAILURE);
-
-    assertMatch(output, /unknown key/);
-  });
-
-  await t.step("a restore to a time before the first backup is refused", async () => {
-    const output = await restore({ latest: "2020-01-01T00:00Z" }, EXIT_FAILURE);
-
-    assertMatch(output, /Cannot restore 2020/);
-  });
-
-  await t.step("the refused restores leave the machine empty", async () => {
-    assertEquals(await pathExists(first.directory), false);
-  });
-
-  await t.step("a restore under another name says that backups are off, without suggesting a setup", async () => {
-    const output = await shell.run(
-      `pgraft restore --repository ${repository.path} --backup-key-file backup_keys --to latest ` +
-        `--cluster-name rehearsal ${shell.machine("rehearsal").flags}`,
-    );
-
-    assertMatch(output, BACKUP.none);
-    assertNotMatch(output, /backup setup/);
-  });
-
-  const restoreOutput = await restore({ latest: recoveryTarget });
-
-  await t.step("a restore to the recovery target reports what it has and has not restored", () => {
-    assertMatch(restoreOutput, /with synchronous mode strict/);
-    assertMatch(restoreOutput, /revoked after the recovery target.*: grafana/);
-    assertMatch(restoreOutput, /keys: 1$/m);
-    assertMatch(restoreOutput, /^Not restored: /m);
-  });
-
-  await t.step("the restored cluster has a new secret", async () => {
-    assertNotEquals(await shell.run(`cat ${first.directory}/secret`), await shell.run("cat old_secret"));
-  });
-
-  await t.step("the configuration file is that of the lost cluster", async () => {
-    assertMatch(await Deno.readTextFile(first.config), /^name = shop$[^]*^encrypt = true$/m);
-  });
-
-  await runRestoredClusterSteps(t, shell, first, { restoreOutput, token });
-});
 
 Deno.test(needing("the backup guide works on a cluster created by init", "minio"), async (t) => {
   await using repository = await createTestRepository();

@@ -23,6 +23,7 @@ import { createNodeDirectory, NO_SCHEDULED_VERIFY } from "./support.ts";
 
 /** Keeps a backup copying files for long enough to run statements meanwhile. */
 const SLOW_BACKUPS = { "backup-max-rate": "8MB" };
+/** In the format of `server_version_num`. */
 const POSTGRES_15 = 150_000;
 
 /** Starts a full backup, runs the statements while it copies files, and returns the backup command's result. */

@@ -61,6 +61,7 @@ async function fillArchive(
 
   const nowInMs = "select ceil(extract(epoch from clock_timestamp()) * 1000)";
   const afterRow4Ms = Number(await onPrimary(cluster, "insert into far values (4)", nowInMs));
+  // Row 5 must commit clearly after the recovery target.
   await until(() => Date.now() > afterRow4Ms + 1 || null, { what: "that millisecond has passed" });
 
   await onPrimary(cluster, "insert into far values (5)", "drop table doomed");
@@ -155,6 +156,7 @@ Deno.test("stock PostgreSQL recovers an archive with only the repository and the
     await run(`pgraft archive export copy ${moveTablespace}`);
 
     await assertExportMatchesFormat(repository, archive.id, history.incrementalBackupId);
+    // The newest backup is `changes`, which has the rows 1 and 2.
     assertEquals(await recoverWith(repository, `pg_verifybackup copy; ${startPostgres}`), "12");
   });
 
@@ -188,6 +190,7 @@ Deno.test("stock PostgreSQL recovers an archive with only the repository and the
     assertMatch(await run(script), /COMMIT .* rels: /);
   });
 
+  // The remaining steps find the last WAL object corrupted.
   await Deno.writeTextFile(join(repository.path, archive.id, lastWalKey), "rot");
 
   await t.step("export --to latest fails on a corrupted WAL object", async () => {
@@ -197,6 +200,7 @@ Deno.test("stock PostgreSQL recovers an archive with only the repository and the
   });
 
   await t.step("export --allow-short recovers at least the newest backup despite a corrupted WAL object", async () => {
+    // The backup has the rows 1 and 2. How many follow depends on where the corrupted object begins.
     assertMatch(await recoverExport("--to latest --allow-short"), /^12/);
   });
 

@@ -2,6 +2,10 @@
  * Tests that the WAL archive stays complete through many failovers under write load. The load is a ledger: clients that
  * insert numbered rows, and remember when each was sent and acknowledged. The steps run in order on one archive.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`. A
+ * cluster takes its first backup by itself. A preview is a temporary read-only server that is restored from the
+ * archive.
+ *
  * @module
  */
 import { assert, assertEquals, assertGreater, assertGreaterOrEqual } from "@std/assert";
@@ -36,6 +40,41 @@ const ROWS_BETWEEN_FAULTS = 5;
 /** Small enough that PostgreSQL recycles WAL during the test. */
 const PARAMETERS = { wal_keep_size: "32MB", max_wal_size: "64MB", shared_buffers: "16MB" };
 
+Deno.test(`the archive is complete after ${FAILOVERS} failovers, some with the repository blocked`, async (t) => {
+  await using repository = await createTestRepository();
+  const flags = { ...repository.flags, ...NO_SCHEDULED_VERIFY };
+
+  const writtenRows = await withPgCluster({ flags, parameters: PARAMETERS }, async (cluster) => {
+    await untilRestorable(cluster);
+    await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });
+    const markedTimes = await failOverRepeatedly(cluster, repository, ledger);
+
+    await step(t, "no WAL is missing, so the first backup is still the only one", async () => {
+      const { archive, backups } = await untilRestorable(cluster);
+
+      assertEquals(archive?.gaps, []);
+      assertEquals(backups.length, 1);
+    });
+
+    await t.step("a restore to a time before or during a failover has exactly the rows of that time", async () => {
+      for (const time of markedTimes) {
+        const command = `pgraft restore --preview --to ${time.iso}`;
+        await withPreview(cluster.node(1), command, (session) => assertLedgerAt(session, ledger.rows(), time));
+      }
+    });
+    return ledger.rows();
+  });
+
+  await runWalSteps(t, repository);
+
+  await t.step("a restored cluster has every acknowledged row", async () => {
+    // The key was lost with the cluster, hence --unverified.
+    const command = "pgraft restore --to latest --unverified";
+
+    await withRestoredCluster({ flags, size: 1 }, command, (restored) => assertHasRows(restored, writtenRows));
+  });
+});
+
 async function switchOverOrCrash(primary: PgNode): Promise<void> {
   const response = await post(primary, "/v1/switchover", {});
   if (response.kind !== "ok") primary.killPostmaster();
@@ -58,7 +97,10 @@ interface Round {
   readonly marksTimeDuringFailover: boolean;
 }
 
-/** The conditions repeat with different periods, so that the rounds combine them in many ways. */
+/**
+ * The conditions repeat with different periods, so that the rounds combine them in many ways. The remainders are
+ * arbitrary. A marked time is later used as a recovery target.
+ */
 function planRound(number: number): Round {
   return {
     injectFault: present(FAULTS[number % FAULTS.length], "a fault"),
@@ -128,6 +170,7 @@ async function assertWalIsReadable({ backup, wal, stretch: { endLsn } }: Restore
 /** Runs the steps that read the archived WAL directly, as a restore to the latest state would. */
 async function runWalSteps(t: Deno.TestContext, repository: TestRepository): Promise<void> {
   using access = await openRepository(repository);
+  // No keys are given, so the objects are read unverified. Neither an archive nor a backup is chosen by hand.
   const { plan } = await findRestorePlan(access, [], {
     oldKeys: false,
     unverified: true,
@@ -143,44 +186,10 @@ async function runWalSteps(t: Deno.TestContext, repository: TestRepository): Pro
   await step(t, "the WAL has a timeline for each failover since the backup", () => {
     const lastTimeline = headOfHistory(plan.wal.history).timeline;
 
+    // The history has the first timeline, and at least one more for each failover.
     assertGreater(plan.wal.history.length, FAILOVERS);
     assertGreaterOrEqual(lastTimeline - plan.backup.timeline, FAILOVERS);
   });
 
   await step(t, "pg_waldump accepts every record", () => assertWalIsReadable(plan, repository.root));
 }
-
-Deno.test(`the archive is complete after ${FAILOVERS} failovers, some with the repository blocked`, async (t) => {
-  await using repository = await createTestRepository();
-  const flags = { ...repository.flags, ...NO_SCHEDULED_VERIFY };
-
-  const writtenRows = await withPgCluster({ flags, parameters: PARAMETERS }, async (cluster) => {
-    await untilRestorable(cluster);
-    await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });
-    const markedTimes = await failOverRepeatedly(cluster, repository, ledger);
-
-    await step(t, "no WAL is missing, so the first backup is still the only one", async () => {
-      const { archive, backups } = await untilRestorable(cluster);
-
-      assertEquals(archive?.gaps, []);
-      assertEquals(backups.length, 1);
-    });
-
-    await t.step("a restore to a time before or during a failover has exactly the rows of that time", async () => {
-      for (const time of markedTimes) {
-        const command = `pgraft restore --preview --to ${time.iso}`;
-        await withPreview(cluster.node(1), command, (session) => assertLedgerAt(session, ledger.rows(), time));
-      }
-    });
-    return ledger.rows();
-  });
-
-  await runWalSteps(t, repository);
-
-  await t.step("a restored cluster has every acknowledged row", async () => {
-    // The key was lost with the cluster, hence --unverified.
-    const command = "pgraft restore --to latest --unverified";
-
-    await withRestoredCluster({ flags, size: 1 }, command, (restored) => assertHasRows(restored, writtenRows));
-  });
-});

@@ -6,6 +6,10 @@
  * - A test restore, which `backup verify` runs, restores the newest backup into a scratch directory and checks it.
  * - A preview is a restore into a temporary read-only server.
  *
+ * A cluster takes its first backup by itself. `untilRestorable()` waits until every commit is archived and no backup
+ * job runs, and returns `backup list --json`. `runBackupCtl()` runs `pgraft ctl backup`, and fails unless that
+ * succeeds.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
@@ -40,6 +44,26 @@ const SLOW_BACKUPS = { "backup-max-rate": "8MB" };
 const KEEP_ONE_FULL_BACKUP = { "backup-keep-for": "0", "backup-keep-full": "1" };
 const PREVIEW_LATEST = "pgraft ctl backup restore --time latest";
 
+Deno.test("backups under faults", async (t) => {
+  await using repository = await createTestRepository();
+  const flags = {
+    ...repository.flags,
+    ...NO_SCHEDULED_VERIFY,
+    ...SMALL_BACKLOG,
+    ...SLOW_BACKUPS,
+    ...KEEP_ONE_FULL_BACKUP,
+  };
+  const options = { flags, parameters: { wal_keep_size: "64MB" }, readyTimeoutMs: BACKUP_WAIT_MS };
+  const groups = [runRecoveryTargetSteps, runBacklogSteps, runRetentionSteps, runInterruptSteps, runCorruptionSteps];
+
+  await withPgCluster(options, async (cluster) => {
+    for (const runGroup of groups) {
+      await untilIdle(cluster);
+      await runGroup(t, cluster, repository);
+    }
+  });
+});
+
 /** Returns a path within the cluster's current archive. */
 async function pathInArchive(cluster: PgCluster, { path }: TestRepository, ...names: string[]): Promise<string> {
   return join(path, await restorableArchiveId(cluster), ...names);
@@ -69,7 +93,7 @@ async function untilFailedAndRemoved(cluster: PgCluster, backupDir: string): Pro
   await until(async () => assertEquals(await listNames(backupDir), []), { what: "its parts are removed" });
 }
 
-/** Overwrites eight bytes in the middle of a file's first 8 kB. */
+/** Overwrites eight bytes in the middle of a file's first 8 kB, which is a table's block 0, with an arbitrary value. */
 async function corrupt(path: string): Promise<void> {
   const bytes = await Deno.readFile(path);
   await Deno.writeFile(path, bytes.fill(7, 4000, 4008));
@@ -232,26 +256,6 @@ async function untilIdle(cluster: PgCluster): Promise<void> {
   await untilRestorable(cluster);
 }
 
-Deno.test("backups under faults", async (t) => {
-  await using repository = await createTestRepository();
-  const flags = {
-    ...repository.flags,
-    ...NO_SCHEDULED_VERIFY,
-    ...SMALL_BACKLOG,
-    ...SLOW_BACKUPS,
-    ...KEEP_ONE_FULL_BACKUP,
-  };
-  const options = { flags, parameters: { wal_keep_size: "64MB" }, readyTimeoutMs: BACKUP_WAIT_MS };
-  const groups = [runRecoveryTargetSteps, runBacklogSteps, runRetentionSteps, runInterruptSteps, runCorruptionSteps];
-
-  await withPgCluster(options, async (cluster) => {
-    for (const runGroup of groups) {
-      await untilIdle(cluster);
-      await runGroup(t, cluster, repository);
-    }
-  });
-});
-
 Deno.test("a restore leaves a running node's tablespace alone", async (t) => {
   await using repository = await createTestRepository();
   const options = { size: 1, extension: true, flags: { ...repository.encryptedFlags, ...NO_SCHEDULED_VERIFY } };
@@ -327,7 +331,7 @@ Deno.test("a restore replays WAL that needs higher limits than the backup's sett
     );
     await runCtl(cluster, `config set max_prepared_transactions=5 ${originsSetting}=20`);
     await runCtl(cluster, "restart 1 --in-place --yes");
-    // Every test cluster has the empty table `ledger`.
+    // One prepared transaction and 11 origins exceed both limits. Every test cluster has the empty table `ledger`.
     await onPrimary(
       cluster,
       "begin; insert into ledger values (0, 0); prepare transaction 'one'",
@@ -367,6 +371,7 @@ Deno.test("a library in shared_preload_libraries that has gone missing", async (
     await step(t, "marks neither of the two backups as damaged", async () => {
       const { backups } = await untilRestorable(cluster);
 
+      // The first is the automatic one. `damage` is the reason why a backup cannot be restored.
       assertEquals(backups.map(({ damage }) => damage), [null, null]);
     });
 

@@ -5,6 +5,10 @@
  * `backup verify` normally runs a test restore in the scratch directory. Without space for that, it falls back to an
  * integrity check, which only reads the backup's objects.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`.
+ * `runBackupCtl()` runs `pgraft ctl backup`, and fails unless that succeeds. A backup's `has_complete_wal` says whether
+ * the archive has all WAL from it to the latest state.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
@@ -33,6 +37,7 @@ import { BACKUP } from "../../wording/patterns/backup.ts";
 import { firstStandby, NO_SCHEDULED_VERIFY, queryPreview, untilArchiveStarts } from "./support.ts";
 
 const WITNESS_ID = 3;
+/** Small enough to fill quickly. */
 const REPOSITORY_MB = 96;
 /** Too small for a restored data directory. */
 const SCRATCH_MB = 8;
@@ -43,6 +48,31 @@ const SEGMENTS_BEYOND_BACKLOG = 12;
 const NOISE = "select gen_random_uuid() from generate_series(1, 100000)";
 /** The file that fills the repository's disk. */
 const BALLAST = "ballast";
+
+Deno.test({ name: "backups on small disks (needs root)", ignore: !CAN_MOUNT }, async (t) => {
+  await using largeDisk = await createTestRepository();
+  await using repository = await mountDisk(REPOSITORY_MB);
+  await using scratch = await mountDisk(SCRATCH_MB);
+  const flags = {
+    ...LONG_TIMEOUT_FLAGS,
+    ...NO_SCHEDULED_VERIFY,
+    "backup-repository": repository.path,
+    "backup-scratch-dir": scratch.path,
+    "backup-upload-interval": "1s",
+    "backup-max-backlog": MAX_BACKLOG,
+    // No scheduled backups.
+    "backup-interval": "0",
+  };
+
+  await withPgCluster({ flags, size: 2, witness: true, parameters: { wal_keep_size: "64MB" } }, async (cluster) => {
+    await untilArchiveStarts(cluster);
+    await runBackupCtl(cluster, "create");
+
+    await runSmallScratchSteps(t, cluster, repository.path);
+    await runFullRepositorySteps(t, cluster, repository.path);
+    await runAbandonedTimelineSteps(t, cluster, largeDisk.root);
+  });
+});
 
 function withMiddleByteFlipped(bytes: Uint8Array): Uint8Array {
   const middle = Math.floor(bytes.length / 2);
@@ -57,6 +87,7 @@ async function runSmallScratchSteps(t: Deno.TestContext, cluster: PgCluster, rep
   });
 
   const { archive, backups: [first], health } = await untilRestorable(cluster);
+  // A backup is stored as numbered parts, from 00000000.
   const secondPart = join(repository, `${archive?.id}/base/${first?.id}/00000001`);
   const intactBytes = await Deno.readFile(secondPart);
 
@@ -92,6 +123,7 @@ async function runSmallScratchSteps(t: Deno.TestContext, cluster: PgCluster, rep
     await runBackupCtl(cluster, "create next");
     const { backups, health, warnings } = await untilRestorable(cluster);
 
+    // The warning is from the previous step's verify, which lacked disk space.
     assertMatch(warnings.join(), BACKUP.testInconclusive);
     assertEquals(health?.problems, []);
     assertEquals(backups.map(({ damage }) => damage), [null, null]);
@@ -160,6 +192,7 @@ async function runFullRepositorySteps(t: Deno.TestContext, cluster: PgCluster, r
 
     const { archive, backups } = await untilArchivingResumes(cluster);
     assertEquals(archive?.id, old.archive?.id);
+    // Only the full backup that fillRepository() has taken is left.
     assertEquals(backups.map((backup) => backup.has_complete_wal), [true]);
     await assertHealthyWithout(old, cluster, repository);
   });
@@ -174,6 +207,7 @@ async function runFullRepositorySteps(t: Deno.TestContext, cluster: PgCluster, r
 
     const { archive, backups } = await untilArchivingResumes(cluster);
     assertEquals(archive?.id, old.archive?.id);
+    // The one backup that is left precedes the missing WAL.
     assertEquals(backups.map((backup) => backup.has_complete_wal), [false]);
     await runBackupCtl(cluster, "create --full");
     await assertHealthyWithout(old, cluster, repository);
@@ -264,28 +298,3 @@ async function runAbandonedTimelineSteps(t: Deno.TestContext, cluster: PgCluster
     assertEquals(await wordsAt(timeOfNew), [["both new"]]);
   });
 }
-
-Deno.test({ name: "backups on small disks (needs root)", ignore: !CAN_MOUNT }, async (t) => {
-  await using largeDisk = await createTestRepository();
-  await using repository = await mountDisk(REPOSITORY_MB);
-  await using scratch = await mountDisk(SCRATCH_MB);
-  const flags = {
-    ...LONG_TIMEOUT_FLAGS,
-    ...NO_SCHEDULED_VERIFY,
-    "backup-repository": repository.path,
-    "backup-scratch-dir": scratch.path,
-    "backup-upload-interval": "1s",
-    "backup-max-backlog": MAX_BACKLOG,
-    // No scheduled backups.
-    "backup-interval": "0",
-  };
-
-  await withPgCluster({ flags, size: 2, witness: true, parameters: { wal_keep_size: "64MB" } }, async (cluster) => {
-    await untilArchiveStarts(cluster);
-    await runBackupCtl(cluster, "create");
-
-    await runSmallScratchSteps(t, cluster, repository.path);
-    await runFullRepositorySteps(t, cluster, repository.path);
-    await runAbandonedTimelineSteps(t, cluster, largeDisk.root);
-  });
-});

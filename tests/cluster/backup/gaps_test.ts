@@ -5,6 +5,9 @@
  * - `pgraft recover` makes a surviving node a cluster of its own after the others are lost.
  * - The backlog is a directory in which a node saves WAL that is not uploaded yet, and that a re-clone would delete.
  *
+ * A cluster takes its first backup by itself. `untilRestorable()` waits until every commit is archived and no backup
+ * job runs, and returns `backup list --json`. Its `gaps` are the ranges of WAL that the archive lacks.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
@@ -97,6 +100,7 @@ Deno.test("recover on a survivor that has missed backups", async (t) => {
     const recover = await loseAllBut(cluster, survivor);
 
     await step(t, "recover --skip-archive succeeds", async () => {
+      // Without the flag, recover refuses to give up commits that only the archive has.
       const { code, text } = await runOnSurvivor(`${recover} --skip-archive`);
 
       assertEquals(code, 0, text);
@@ -213,6 +217,7 @@ Deno.test("unarchived WAL from before the primary was cloned", async (t) => {
 
       const { archive, backups } = await untilRestorable(cluster);
       assertEquals(archive?.gaps.length, 1);
+      // The first backup can no longer be replayed to the present. The new one, after the gap, can.
       assertEquals(backups.map((backup) => backup.has_complete_wal), [false, true]);
     });
   });

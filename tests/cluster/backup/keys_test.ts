@@ -7,6 +7,10 @@
  * - A test restore is what `backup verify` runs.
  * - A rotation retires the previous key. Nodes keep it, to read older backups on request.
  *
+ * A cluster takes its first backup by itself. `untilRestorable()` waits until every commit is archived and no backup
+ * job runs, and returns `backup list --json`. `runBackupCtl()` runs `pgraft ctl backup`, and fails unless that
+ * succeeds.
+ *
  * @module
  */
 import { assertEquals, assertGreaterOrEqual, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
@@ -41,6 +45,23 @@ import { EXIT_FAILURE, FIRST_PART, firstStandby, killAtOnce, NO_SCHEDULED_VERIFY
 
 const UNKNOWN_KEY = /unknown key \w+, so it may be forged/;
 const RETIRED_KEY = /uses the retired key/;
+
+Deno.test("a backup repository with an automatically generated key", async (t) => {
+  await using repository = await createTestRepository();
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
+
+  await withPgCluster({ size: 1, flags }, async (cluster) => {
+    await runForgerySteps(t, cluster, repository);
+    await runRotationSteps(t, cluster, repository);
+  });
+
+  // The keys were deleted with that cluster.
+  await withRestoredCluster(
+    { size: 1, flags: { ...flags, "backup-encrypt": "true" } },
+    docBlock("docs/runbooks/point-in-time-recovery.md#unverified", { "s3://backups/shop": repository.path }),
+    (restored) => runNewKeySteps(t, restored, repository),
+  );
+});
 
 /** Forges an object, asserts that a test restore fails and names it, and returns that error. */
 async function verifyForged(
@@ -92,7 +113,7 @@ async function runRotationSteps(t: Deno.TestContext, cluster: PgCluster, reposit
   // Each forged backup has been replaced by a new one, so count them.
   const { backups: earlierBackups } = await untilRestorable(cluster);
   await runBackupCtl(cluster, "create before");
-  const countBeforeRotation = earlierBackups.length + 1;
+  const countBeforeRotation = earlierBackups.length + 1; // With the backup named "before".
   const restoreOldBackup = "pgraft ctl backup restore before";
 
   const rotate = docBlock("docs/runbooks/rotate-credentials.md#rotate", { rotate: "rotate --yes" });
@@ -101,6 +122,7 @@ async function runRotationSteps(t: Deno.TestContext, cluster: PgCluster, reposit
 
   await step(t, "a full backup follows a rotation", async () => {
     await untilBackups(cluster, "a full backup follows", ({ backups }) => {
+      // Only an incremental backup has a parent.
       const isNewestFull = backups.at(-1)?.parent === null;
       return backups.length === countBeforeRotation + 1 && isNewestFull;
     });
@@ -139,6 +161,7 @@ async function runNewKeySteps(t: Deno.TestContext, cluster: PgCluster, repositor
   const { agent } = cluster.node(1);
 
   await step(t, "--unverified restores the data without the key", async () => {
+    // The first cluster has written this row before its rotation.
     assertEquals(await onPrimary(cluster, "select id from kept"), "7");
   });
 
@@ -173,29 +196,13 @@ async function runNewKeySteps(t: Deno.TestContext, cluster: PgCluster, repositor
   });
 }
 
-Deno.test("a backup repository with an automatically generated key", async (t) => {
-  await using repository = await createTestRepository();
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
-
-  await withPgCluster({ size: 1, flags }, async (cluster) => {
-    await runForgerySteps(t, cluster, repository);
-    await runRotationSteps(t, cluster, repository);
-  });
-
-  // The keys were deleted with that cluster.
-  await withRestoredCluster(
-    { size: 1, flags: { ...flags, "backup-encrypt": "true" } },
-    docBlock("docs/runbooks/point-in-time-recovery.md#unverified", { "s3://backups/shop": repository.path }),
-    (restored) => runNewKeySteps(t, restored, repository),
-  );
-});
-
 /** Makes the primary remove all finished WAL segments, so that a stopped standby can get them only from the archive. */
 async function removeWalNeededBy(standby: PgNode, cluster: PgCluster): Promise<void> {
   const currentSegment = await onPrimary(cluster, "select pg_walfile_name(pg_current_wal_lsn())");
   await finishSegments(cluster, 1);
   await onPrimary(cluster, "checkpoint", `select pg_drop_replication_slot('${slotName(standby.id)}')`);
   await until(async () => {
+    // Only the names of segments have 24 characters.
     const oldestSegment = await onPrimary(
       cluster,
       "select pg_logical_emit_message(true, 'test', '')",
@@ -211,6 +218,7 @@ async function recoverOnNode1(cluster: PgCluster): Promise<void> {
   const { agent } = cluster.node(1);
   const { epoch } = await cluster.settled();
   await killAtOnce([cluster.node(2), cluster.node(3)]);
+  // The ID 0 stands for no node.
   await until(async () => assertEquals(await agent.client.leaderId(), 0), { what: "the survivor knows no leader" });
 
   const runOnNode1 = await localCommandOf(agent);

@@ -2,6 +2,9 @@
  * Tests backups of a data directory with symbolic links, and test restores (`backup verify`) of unusual databases. The
  * steps run in order on one cluster. The first replaces two paths with links, which stay until the end.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`.
+ * `runBackupCtl()` runs `pgraft ctl backup`, and fails unless that succeeds.
+ *
  * @module
  */
 import { assert, assertEquals, assertNotEquals, assertStringIncludes } from "@std/assert";
@@ -75,6 +78,7 @@ Deno.test("backups of an unusual data directory", async (t) => {
   await withPgCluster(options, async (cluster) => {
     const { primary } = await cluster.settled();
     await untilRestorable(cluster);
+    // Its table `notes` has the row "first".
     const shopDir = await createDatabase(cluster, "shop");
     const configFile = join(primary.dataDir, "postgresql.conf");
     // It looks like a database's directory, but no database has this OID.
@@ -167,6 +171,7 @@ Deno.test("backups of an unusual data directory", async (t) => {
       const { primary } = await restored.untilWritable();
       using session = await primary.connect("shop");
 
+      // The first step has inserted the second row, after the database had become a link.
       assertEquals((await session.query("table notes")).rows, [["first"], ["second"]]);
     });
   });

@@ -6,6 +6,10 @@
  * The steps run in order: the archive moves from `first` to `second`, back to `first`, and on to `third`. They commit
  * words to the table `notes`, so that a restore shows which WAL it had.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`.
+ * `docBlock()` returns a command from the documentation, with some words replaced. A preview is a temporary read-only
+ * server that is restored from the archive.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
@@ -41,6 +45,22 @@ import {
 
 const ARCHIVE_HAS_MOVED = /stopped writing to this archive .*--allow-short/;
 
+Deno.test(needing("the archive moves to a copy of its repository", "rclone"), async (t) => {
+  await using repository = await createTestRepository();
+  const first = repository.path;
+  const second = join(repository.root, "second");
+  const third = join(repository.root, "third");
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
+  await withPgCluster({ size: 2, flags }, async (cluster) => {
+    await onPrimary(cluster, "create table notes (word text)");
+
+    await runFreshCopySteps(t, cluster, first, second);
+    await runOutdatedCopySteps(t, cluster, second, first);
+    await runUnmountSteps(t, cluster, first);
+    await runUselessCopySteps(t, cluster, first, third);
+  });
+});
+
 async function copyAsInGuide(block: string, from: string, to: string): Promise<void> {
   await createNodeDirectory(to, { recursive: true });
   const replacements = {
@@ -66,6 +86,7 @@ async function commitWord(cluster: PgCluster, word: string): Promise<BackupsJson
   return await untilRestorable(cluster);
 }
 
+/** Opens a preview, and returns the words in its table `notes`. */
 function restoreWords(cluster: PgCluster, restoreFlags: string): Promise<unknown> {
   const sql = "select string_agg(word, ' ') from notes";
   return queryPreview(cluster.node(1), `pgraft restore --preview ${restoreFlags}`, sql);
@@ -145,6 +166,7 @@ async function runOutdatedCopySteps(t: Deno.TestContext, cluster: PgCluster, fro
   });
 
   await step(t, "the backup that the copy lacked can be restored", async () => {
+    // Here `between` names the backup, which followed the word "late". The first three words are from the first move.
     assertEquals(await restoreWords(cluster, `--to between --repository ${to}`), [["copied between moved late"]]);
   });
 
@@ -166,6 +188,7 @@ async function runUnmountSteps(t: Deno.TestContext, cluster: PgCluster, path: st
     await createNodeDirectory(path);
 
     await untilBackups(cluster, "both nodes report the empty directory", ({ health }) => {
+      // A node notices this by the absence of the file that marks a directory as a repository.
       const reports = health?.problems.filter((text) => /^node\d/.test(text) && REPOSITORY.markerLost.test(text));
       return reports?.length === 2;
     });
@@ -206,22 +229,6 @@ async function runUselessCopySteps(t: Deno.TestContext, cluster: PgCluster, from
     assertEquals(copiedBackups.toSorted(), originalBackups.toSorted());
   });
 }
-
-Deno.test(needing("the archive moves to a copy of its repository", "rclone"), async (t) => {
-  await using repository = await createTestRepository();
-  const first = repository.path;
-  const second = join(repository.root, "second");
-  const third = join(repository.root, "third");
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
-  await withPgCluster({ size: 2, flags }, async (cluster) => {
-    await onPrimary(cluster, "create table notes (word text)");
-
-    await runFreshCopySteps(t, cluster, first, second);
-    await runOutdatedCopySteps(t, cluster, second, first);
-    await runUnmountSteps(t, cluster, first);
-    await runUselessCopySteps(t, cluster, first, third);
-  });
-});
 
 Deno.test(needing("a move warns if the old location cannot be marked as ended", "rclone"), async () => {
   await using repository = await createTestRepository();

@@ -5,6 +5,9 @@
  * The steps run in order, and each updates the same copy. Meanwhile a ledger keeps inserting numbered rows, and
  * remembers when each was acknowledged. `--allow-short` lets a restore end where the usable WAL does.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`.
+ * `docBlock()` returns a command from the documentation, with some words replaced.
+ *
  * @module
  */
 import { assert, assertEquals, assertGreater, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
@@ -47,11 +50,29 @@ interface Fixture {
   readonly vault: string;
 }
 
+Deno.test(needing("off-site copies of a repository", "rclone"), async (t) => {
+  await using repository = await createTestRepository();
+  const vault = await createNodeDirectory(join(repository.root, "vault"));
+  // With no minimum age, only the default of two full backups is kept, so a third makes the oldest expire.
+  const expireEarly = { "backup-keep-for": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.encryptedFlags, ...NO_SCHEDULED_VERIFY, ...expireEarly };
+  await withPgCluster({ size: 2, flags }, async (cluster) => {
+    await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 100 });
+    await untilRestorable(cluster);
+    const fixture = { cluster, ledger, repository, vault };
+
+    await runFirstCopySteps(t, fixture);
+    await runUpdateSteps(t, fixture);
+    await runDamageSteps(t, fixture);
+  });
+});
+
 /** Returns the shell command that defines the remote `vault`. */
 function defineRemote({ vault }: Fixture): string {
   return `export RCLONE_CONFIG=/dev/null RCLONE_CONFIG_VAULT_TYPE=alias RCLONE_CONFIG_VAULT_REMOTE=${vault}`;
 }
 
+/** Creates or updates the copy with the guide's command. Rejects if rclone fails. */
 function copyOffsite(fixture: Fixture, { rcloneOptions = "", source = fixture.repository.path } = {}): Promise<string> {
   const script = docBlock("docs/operate/backup-copies.md#offsite-copy", {
     "sudo -u postgres ": "",
@@ -221,19 +242,3 @@ async function runDamageSteps(t: Deno.TestContext, fixture: Fixture): Promise<vo
     assertNotEquals(await listNames(join(fixture.vault, "backups/shop/archives")), []);
   });
 }
-
-Deno.test(needing("off-site copies of a repository", "rclone"), async (t) => {
-  await using repository = await createTestRepository();
-  const vault = await createNodeDirectory(join(repository.root, "vault"));
-  const expireEarly = { "backup-keep-for": "0" };
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.encryptedFlags, ...NO_SCHEDULED_VERIFY, ...expireEarly };
-  await withPgCluster({ size: 2, flags }, async (cluster) => {
-    await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 100 });
-    await untilRestorable(cluster);
-    const fixture = { cluster, ledger, repository, vault };
-
-    await runFirstCopySteps(t, fixture);
-    await runUpdateSteps(t, fixture);
-    await runDamageSteps(t, fixture);
-  });
-});

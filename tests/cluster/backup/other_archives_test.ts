@@ -2,6 +2,10 @@
  * Tests a repository with several archives. An archive is one cluster's backups and WAL, and a restored cluster starts
  * its own. A kept backup is one that never expires. The steps of the first test run in order.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`.
+ * `restorableArchiveId()` waits likewise, and returns the ID of the cluster's archive. `runCtl()`, `runBackupCtl()` and
+ * `runOnNode()` fail unless their command succeeds, or has the given exit code.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
@@ -99,6 +103,7 @@ Deno.test("staging, restored from production under the same name, shares its rep
     });
 
     await step(t, "a command needs no --archive once only one is left", async () => {
+      // With several archives, this would fail and ask for one.
       await runOnNode(production, "pgraft archive export /nonexistent --dry-run");
     });
   });

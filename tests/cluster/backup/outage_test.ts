@@ -4,6 +4,9 @@
  * A restore first unpacks the numbered parts of a base backup in order, and then replays WAL. `beforeStart` runs on the
  * empty machine of a new cluster, with its node's flags. The steps of each test run in order.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`.
+ * `runBackupCtl()` runs `pgraft ctl backup`, and fails unless that succeeds.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
@@ -44,6 +47,7 @@ async function createFilledTable(cluster: PgCluster): Promise<void> {
 
 /** Makes S3 unreachable for a minute, and at least until the outage has been noticed. */
 async function interruptS3(s3: S3Server, untilNoticed: () => Promise<unknown>): Promise<void> {
+  // The proxy in front of S3 hangs up on every request.
   s3.setFault("away");
   await Promise.all([untilNoticed(), pause(systemClock(), OUTAGE_MS)]);
   s3.setFault("none");
@@ -131,7 +135,7 @@ async function fillArchive(cluster: PgCluster, tablespaceDir: string): Promise<B
   return await untilRestorable(cluster);
 }
 
-/** Cuts an object down to 100 bytes. */
+/** Cuts an object down to an arbitrary length. */
 function corrupt(path: string): Promise<void> {
   return Deno.truncate(path, 100);
 }
@@ -175,11 +179,13 @@ Deno.test("a failed restore resumes where it stopped", async (t) => {
     });
 
     await step(t, "the failed attempt keeps the tablespace that its replay has created", async () => {
+      // The test has deleted this directory before the restore. PostgreSQL creates one subdirectory in a tablespace.
       assertEquals((await listNames(tablespaceDir)).length, 1);
     });
 
     await step(t, "the third attempt resumes the replay without unpacking anything", async () => {
       await Deno.chmod(lateWal, 0o600);
+      // The first part is still corrupted too, so unpacking again would fail.
       await corrupt(thirdPart);
 
       const output = await runWithNodeFlags(nodeFlags, RESTORE_COMMAND);

@@ -39,6 +39,10 @@ import { REPOSITORY } from "../../wording/patterns/repository.ts";
 import { NO_SCHEDULED_VERIFY, restorableArchiveId } from "./support.ts";
 
 const MB = 1024 * 1024;
+/** Far more than a node accepts for any object. */
+const HOSTILE_FILE_MB = 600;
+/** A quarter of that, so a node that has read the whole file would exceed it. */
+const MAX_GROWTH_MB = 150;
 const NEVER_ABORTED = new AbortController().signal;
 /** The file that marks a directory as a backup repository. */
 const MARKER_FILE = "pgraft-target.json";
@@ -144,6 +148,7 @@ Deno.test("RcloneStore on an SFTP server", async (t) => {
   await t.step("does not overwrite an object that another store has created", async () => {
     await using otherStore = openStore("vault:shop");
 
+    // The contract's steps have left `top`. The new object's size is arbitrary.
     const result = await otherStore.create("top", randomObject(5));
 
     assertEquals(result, "exists");
@@ -193,6 +198,7 @@ Deno.test("RcloneStore on an S3 bucket", async (t) => {
 Deno.test("RcloneStore reports an unknown remote", async () => {
   await using store = openStore("nowhere:shop");
 
+  // These are rclone's words for a remote that is not defined.
   await assertRejects(() => store.read("x"), Error, "didn't find section in config file");
 });
 
@@ -266,7 +272,7 @@ Deno.test("a hostile SFTP repository", async (t) => {
     });
 
     await step(t, "cannot exhaust the node's memory through a file size", async () => {
-      await Deno.truncate(join(storeDir, MARKER_FILE), 600 * MB);
+      await Deno.truncate(join(storeDir, MARKER_FILE), HOSTILE_FILE_MB * MB);
 
       await untilBackups(
         cluster,
@@ -276,7 +282,7 @@ Deno.test("a hostile SFTP repository", async (t) => {
 
       const grownMb = (await residentBytes() - residentBytesBefore) / MB;
       print(`a marker of 600 MB: ${Math.floor(grownMb)} MB more`);
-      assert(grownMb < 150);
+      assert(grownMb < MAX_GROWTH_MB);
     });
   });
 });

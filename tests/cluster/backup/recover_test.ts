@@ -6,6 +6,9 @@
  * all others are lost. `pgraft recover` makes the survivor a cluster of its own, whereas a forced failover needs a
  * witness for a quorum. The steps run in order.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`. A
+ * preview is a temporary read-only server that is restored from the archive.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
@@ -40,6 +43,16 @@ const AHEAD_OF_SURVIVOR = /contains commits up to .*(is ahead of|unknown to).*pg
 const MISSED_ROWS = 1000;
 const WITNESS_ID = 3;
 const COUNT_ROWS = "select count(*) from kept";
+
+// Each failover while the survivor is down starts a timeline that it does not know.
+Deno.test("recover when the archive is ahead on the survivor's timeline", (t) => testRecover(t, { failovers: 0 }));
+
+Deno.test("recover when the archive is two timelines ahead", (t) => testRecover(t, { failovers: 2 }));
+
+Deno.test("a forced failover when the archive is ahead on the survivor's timeline", (t) =>
+  testForcedFailover(t, { failovers: 0 }));
+
+Deno.test("a forced failover when the archive is two timelines ahead", (t) => testForcedFailover(t, { failovers: 2 }));
 
 interface Disaster {
   readonly survivor: PgNode;
@@ -93,6 +106,7 @@ async function runSkippedCommitSteps(
   { survivor, oldArchive, afterMissedRows }: Disaster,
 ): Promise<BackupsJson> {
   await step(t, "the new primary lacks the skipped rows", async () => {
+    // All rows of `kept` were inserted while the survivor was down.
     assertEquals(await onPrimary(cluster, COUNT_ROWS), "0");
   });
 
@@ -229,12 +243,3 @@ async function testForcedFailover(t: Deno.TestContext, { failovers }: { failover
     });
   });
 }
-
-Deno.test("recover when the archive is ahead on the survivor's timeline", (t) => testRecover(t, { failovers: 0 }));
-
-Deno.test("recover when the archive is two timelines ahead", (t) => testRecover(t, { failovers: 2 }));
-
-Deno.test("a forced failover when the archive is ahead on the survivor's timeline", (t) =>
-  testForcedFailover(t, { failovers: 0 }));
-
-Deno.test("a forced failover when the archive is two timelines ahead", (t) => testForcedFailover(t, { failovers: 2 }));

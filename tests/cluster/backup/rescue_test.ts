@@ -4,6 +4,8 @@
  *
  * The steps run in order on one cluster with the databases `shop` and `other`.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
@@ -47,6 +49,39 @@ const NAME_LENGTHS = [1, 3, 4, 8, 11, 12, 13, 23, 24, 35, 62, 63];
 const WAL_PAGE_BYTES = 8192;
 /** The unit of `Deno.FileInfo.blocks`. */
 const DISK_BLOCK_BYTES = 512;
+
+Deno.test("ctl backup restore", async (t) => {
+  await using repository = await createTestRepository();
+  const scratchDir = join(repository.root, "scratch");
+  const previewDir = join(repository.root, "dir");
+  await Deno.mkdir(scratchDir);
+  await Deno.mkdir(previewDir);
+  await chownToNodeUser(repository.root);
+  const flags = {
+    ...LONG_TIMEOUT_FLAGS,
+    ...repository.flags,
+    ...NO_SCHEDULED_VERIFY,
+    "backup-scratch-dir": scratchDir,
+  };
+
+  await withPgCluster({ size: 2, witness: true, flags }, async (cluster) => {
+    await onPrimary(cluster, "create database shop", "create database other");
+    // Without the freeze, the first read would put each page into the WAL.
+    await runIn(cluster, "other", "create table big as select generate_series(1, 100000) as id", "vacuum freeze big");
+    await untilRestorable(cluster);
+    await runBackupCtl(cluster, "create");
+    await runIn(cluster, "shop", CREATE_SHOP_TABLES);
+
+    await runWalSearchSteps(t, cluster);
+    await runCommandSteps(t, cluster);
+    await runSingleDatabaseSteps(t, cluster, previewDir);
+
+    await step(t, "leaves no file of any preview behind", async () => {
+      assertEquals(await listNames(previewDir), []);
+      assertEquals(await listNames(scratchDir), []);
+    });
+  });
+});
 
 /** Runs statements in a database, and returns the first value of the last one. */
 async function runIn(cluster: PgCluster, database: string, ...statements: string[]): Promise<string> {
@@ -111,6 +146,7 @@ async function runWalSearchSteps(t: Deno.TestContext, cluster: PgCluster): Promi
   };
 
   await step(t, "finds exactly the drop of each permanent table in the WAL", async () => {
+    // Each name also had a TRUNCATE, a VACUUM FULL and a dropped temporary table, none of which may count.
     for (const name of names) assertEquals(await countDrops(name, segment.length), 1, name);
   });
 
@@ -136,6 +172,7 @@ async function runCommandSteps(t: Deno.TestContext, cluster: PgCluster): Promise
       return await shop.query(`select count(*) from ${ODD_TABLE}`);
     });
 
+    // CREATE_SHOP_TABLES has inserted 20 rows.
     assertEquals(rows, [["20"]]);
   });
 
@@ -173,6 +210,7 @@ async function runSingleDatabaseSteps(t: Deno.TestContext, cluster: PgCluster, p
   await runIn(cluster, "shop", "update customers set id = id", "drop table orders");
   // Later drops of tables with the same name, in another schema and in another database, must be ignored.
   await runIn(cluster, "shop", "drop table attic.orders");
+  // The UPDATE changes 5 of the 100,000 rows of `big`.
   await runIn(
     cluster,
     "other",
@@ -205,40 +243,8 @@ async function runSingleDatabaseSteps(t: Deno.TestContext, cluster: PgCluster, p
       const bigTable = await largestFileIn(join(dataDir, "base", oid));
 
       const allocatedBytes = (bigTable.blocks ?? Infinity) * DISK_BLOCK_BYTES;
+      // The replay writes only the few pages that the UPDATE of `big` has changed. A quarter is a generous bound.
       assert(allocatedBytes < bigTable.size / 4, JSON.stringify(bigTable));
     });
   });
 }
-
-Deno.test("ctl backup restore", async (t) => {
-  await using repository = await createTestRepository();
-  const scratchDir = join(repository.root, "scratch");
-  const previewDir = join(repository.root, "dir");
-  await Deno.mkdir(scratchDir);
-  await Deno.mkdir(previewDir);
-  await chownToNodeUser(repository.root);
-  const flags = {
-    ...LONG_TIMEOUT_FLAGS,
-    ...repository.flags,
-    ...NO_SCHEDULED_VERIFY,
-    "backup-scratch-dir": scratchDir,
-  };
-
-  await withPgCluster({ size: 2, witness: true, flags }, async (cluster) => {
-    await onPrimary(cluster, "create database shop", "create database other");
-    // Without the freeze, the first read would put each page into the WAL.
-    await runIn(cluster, "other", "create table big as select generate_series(1, 100000) as id", "vacuum freeze big");
-    await untilRestorable(cluster);
-    await runBackupCtl(cluster, "create");
-    await runIn(cluster, "shop", CREATE_SHOP_TABLES);
-
-    await runWalSearchSteps(t, cluster);
-    await runCommandSteps(t, cluster);
-    await runSingleDatabaseSteps(t, cluster, previewDir);
-
-    await step(t, "leaves no file of any preview behind", async () => {
-      assertEquals(await listNames(previewDir), []);
-      assertEquals(await listNames(scratchDir), []);
-    });
-  });
-});

@@ -1,6 +1,7 @@
 /**
  * Tests S3 credentials that come from an AWS role. `FakeAws` issues them, by default with the access key ID "first" and
- * the secret "hunter2". They expire after 60 minutes.
+ * the secret "hunter2", and the session token "session". They expire after 60 minutes, and `AwsRole` renews them in the
+ * last 5. While `isGarbled` is set, AWS answers with the bare secret instead of a valid document.
  *
  * @module
  */
@@ -66,6 +67,7 @@ for (const source of ROLE_SOURCES) {
   Deno.test(`${source}: concurrent requests fetch the credentials once`, async () => {
     await using role = await createRole(source);
 
+    // createRole() has already made two concurrent requests, and this makes two more.
     const keys = await role.keysAtMinute(0);
 
     assertKeys(keys, "first");
@@ -75,6 +77,7 @@ for (const source of ROLE_SOURCES) {
   Deno.test(`${source}: credentials are cached while their expiry is far off`, async () => {
     await using role = await createRole(source);
 
+    // Renewal begins at minute 55.
     const keys = await role.keysAtMinute(45);
 
     assertKeys(keys, "first");
@@ -114,6 +117,7 @@ for (const source of ROLE_SOURCES) {
 
     assertKeys(fetched, "second");
     assertKeys(cached, "second");
+    // "first" at minute 0, and "second" at minute 61.
     assertEquals(role.aws.issuedCount, 2);
   });
 }

@@ -4,6 +4,9 @@
  * Node 1 bootstraps the cluster, and its backup settings become the cluster's. `flags` configure every node, and
  * `flagsOf` adds flags for one. The steps of a test share its cluster and run in order.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`. A
+ * cluster takes its first backup by itself.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch } from "@std/assert";
@@ -100,6 +103,7 @@ Deno.test("a joining node inherits the first node's settings after setup has cha
 
       const settings = await settingsOnNewNode(3);
 
+      // The default is 14d, and the first node's value is 90d.
       assertMatch(settings, /^keep_for +14d /m);
     });
   });
@@ -199,8 +203,10 @@ Deno.test(needing("a slow change of credentials does not replace those of a conc
     await using next = await startS3Server();
     await runCtl(cluster, "backup setup --interval 0 --test-interval 0");
     await moveTo(cluster, former, "former");
+    // Every request to the former server is now delayed.
     former.setFault("slow");
 
+    // The move begins while the change is still trying its credentials on the former server.
     const probed = untilNextProbe(former);
     const slowChange = setUpWithCredentials(cluster, former);
     await probed;
@@ -229,6 +235,7 @@ Deno.test("the settings of a restored cluster", async (t) => {
       Object.entries(settings).filter(([name]) => name.startsWith(`${section}.`));
 
     await step(t, "include the router settings that the command does not override", () => {
+      // router.max_waiting is absent, because the command's flag --router-max-waiting overrides it.
       assertEquals(settingsIn("router"), [["router.max_lag", "7MB"]]);
     });
 

@@ -4,6 +4,9 @@
  * The steps of the first test run in order on one cluster, which starts with two nodes and no backups. `docBlock()`
  * returns a command from the documentation, with some words replaced. The guide's setup keeps backups for 30 days.
  *
+ * `untilRestorable()` waits until every commit is archived and no backup job runs, and returns `backup list --json`.
+ * `runCtl()`, `runShellOnNode()` and `runWithNodeFlags()` fail unless their command succeeds.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
@@ -34,6 +37,16 @@ import { NO_SCHEDULED_VERIFY, restorableArchiveId } from "./support.ts";
 
 /** Reads the repository with what the node's machine knows, and restores nothing. */
 const LOCAL_DRY_RUN = "pgraft ctl backup restore --time latest --dry-run";
+
+Deno.test("backups are set up for the whole cluster", async (t) => {
+  await using repository = await createTestRepository();
+  await withPgCluster({ size: 2, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    await runRefusalSteps(t, cluster, repository);
+    await runSetupSteps(t, cluster, repository);
+    await runThirdNodeSteps(t, cluster, repository);
+    await t.step({ ...needing("a move to a bucket", "minio"), fn: (t) => runBucketSteps(t, cluster, repository) });
+  });
+});
 
 /** Asserts that `backup setup ARGS` fails with the expected error, and leaves the settings unchanged. */
 async function assertRefused(cluster: PgCluster, args: string, expectedError: RegExp, input = ""): Promise<void> {
@@ -139,6 +152,7 @@ async function runThirdNodeSteps(t: Deno.TestContext, cluster: PgCluster, reposi
   await thirdNode.kill();
 
   await step(t, "a new repository is refused while a node is down", async () => {
+    // `root`, the parent of the current repository, serves as the new one.
     await assertRefused(cluster, root, /node3 is unreachable/);
   });
 
@@ -221,16 +235,6 @@ async function runBucketSteps(t: Deno.TestContext, cluster: PgCluster, { root, p
     }
   });
 }
-
-Deno.test("backups are set up for the whole cluster", async (t) => {
-  await using repository = await createTestRepository();
-  await withPgCluster({ size: 2, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
-    await runRefusalSteps(t, cluster, repository);
-    await runSetupSteps(t, cluster, repository);
-    await runThirdNodeSteps(t, cluster, repository);
-    await t.step({ ...needing("a move to a bucket", "minio"), fn: (t) => runBucketSteps(t, cluster, repository) });
-  });
-});
 
 Deno.test("backup setup refuses a directory that the nodes do not share", async () => {
   await using repository = await createTestRepository();
