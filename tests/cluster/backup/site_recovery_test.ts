@@ -1,10 +1,13 @@
 /**
- * Tests disaster recovery across two sites (R48). Site a (nodes 1 and 2) has the Raft quorum and is lost. Then
- * `recover --site b` makes nodes 3 and 4 take over.
+ * Tests disaster recovery across two sites. Site a (nodes 1 and 2) has the Raft quorum and is lost. Then `recover
+ * --site b` makes nodes 3 and 4 take over.
  *
  * When site a comes back, its nodes must be fenced: they reject connections, and report their diverged commits, which
  * site b lacks. `init --replace` lets such a node rejoin. The steps of each test run in order. Each insert is one
  * commit of 100 rows.
+ *
+ * Rule R48 in docs/internals/rules.md: the node with the newest Raft log recovers a site, and the one with the best
+ * data directory becomes its primary. `untilRestorable()` waits until the WAL archive has every commit so far.
  *
  * @module
  */
@@ -54,6 +57,157 @@ interface Sites {
   /** Inserts on site b, and asserts that both its nodes then have that many rows, can lead, and were not cloned. */
   assertSiteBWorks(expected: { rowsAfterInsert: number }): Promise<void>;
 }
+
+Deno.test("site recovery when one node has the most WAL and another the newest Raft log", async (t) => {
+  await withPgCluster(TWO_SITES, async (cluster) => {
+    const { siteA, siteB, runOn, assertSiteBWorks } = await addSiteB(cluster);
+    const mostWal = cluster.node(3);
+    const newestLog = cluster.node(4);
+
+    await step(t, "recover refuses while site a is running", async () => {
+      assertRefusal(await runOn(mostWal, RECOVER), HAS_QUORUM);
+    });
+
+    await loseSiteAUnevenly(cluster, { siteA, mostWal, newestLog });
+
+    await step(t, "recover refuses while a node of site b is down", async () => {
+      await until(async () => assertRefusal(await runOn(newestLog, RECOVER), /No response from node3/), {
+        what: "a refusal",
+      });
+    });
+
+    await start([mostWal]);
+
+    await step(t, "recover refuses on a node without the newest Raft log", async () => {
+      assertRefusal(await runOn(mostWal, RECOVER), /Run the command on node4/);
+    });
+
+    await step(t, "recover promotes the node with the most WAL", async () => {
+      const { code, text } = await runOn(newestLog, RECOVER);
+
+      assertEquals(code, 0, text);
+      assertMatch(text, /node3 will become the primary/);
+      // The first insert, the one that only node 3 has received, and a new one.
+      await assertSiteBWorks({ rowsAfterInsert: 300 });
+    });
+
+    await step(t, "the promoted node gets the newest Raft entry", async () => {
+      assertEquals(okValue(await mostWal.agent.client.get("late"))?.value, "1");
+    });
+
+    await step(t, "site a accepts writes until it meets a recovered node", async () => {
+      await killAtOnce(siteB);
+      await start(siteA);
+
+      // These are the two diverged commits. The failover between them puts site a on a timeline that site b lacks.
+      await onPrimary(cluster, INSERT);
+      await crashPrimaryAndFailOver(cluster);
+      await onPrimary(cluster, INSERT);
+    });
+
+    await step(t, "site a is fenced once it meets site b", async () => {
+      await start(siteB);
+
+      await assertFenced(siteA, { divergedCommits: 2 });
+    });
+
+    // Its 300 rows and a new insert, but not the 200 rows of site a.
+    await step(t, "site b continues without the diverged commits", () => assertSiteBWorks({ rowsAfterInsert: 400 }));
+
+    await step(t, "--rewind rejoins a node from an unknown timeline that is higher than the cluster's", async () => {
+      await assertRewinds(cluster, cluster.node(1), { rows: 400 });
+    });
+
+    await step(t, "--rewind clones a node that has lost its WAL, and keeps its old data directory", async () => {
+      const node = cluster.node(2);
+      const walDir = join(node.dataDir, "pg_wal");
+      for (const name of await listNames(walDir)) await Deno.remove(join(walDir, name), { recursive: true });
+
+      const output = await replaceNode(cluster, node, { flags: ["--rewind"], rows: 400 });
+
+      assertMatch(output, /instead of rewound[^]*previous data directory was moved/);
+    });
+  });
+});
+
+Deno.test("site recovery after site a has run on without site b", async (t) => {
+  await using repository = await createTestRepository();
+  // The site here is for the witness. The database nodes override it.
+  const flags = { ...repository.flags, ...NO_SCHEDULED_VERIFY, "node-site": "a" };
+  await withPgCluster({ ...TWO_SITES, flags }, async (cluster) => {
+    const { siteA, siteB, runOn, assertSiteBWorks } = await addSiteB(cluster);
+    await untilRestorable(cluster);
+    await killAtOnce(siteB);
+    await advanceSiteAAlone(cluster, siteA);
+
+    // Site b misses four inserts. The first reaches the archive, and the other three do not.
+    await onPrimary(cluster, INSERT);
+    await untilRestorable(cluster);
+    await repository.setBlocked(true);
+    for (let insert = 0; insert < 3; insert++) await onPrimary(cluster, INSERT);
+    await killAtOnce(siteA);
+    await repository.setBlocked(false);
+    await start(siteB);
+
+    await t.step("recover --skip-archive refuses while the archive grows", async () => {
+      // Only a node with the newest Raft log gets as far as the archive, and either may be that node.
+      const outputs: string[] = [];
+      for (const node of siteB) outputs.push(await recoverWhileArchiveGrows(node, repository));
+
+      assert(outputs.some((output) => ARCHIVE.stillGrowing.test(output)), outputs.join("\n"));
+    });
+
+    const recoveryOutput = await step(t, "of two concurrent recover commands, exactly one succeeds", async () => {
+      const results = await Promise.all(siteB.map((node) => runOn(node, `${RECOVER} --skip-archive`)));
+
+      const output = results.map(({ text }) => text).join("\n");
+      assertEquals(results.map(({ code }) => code).sort(), [0, EXIT_FAILURE], output);
+      return output;
+    });
+
+    await t.step("recover warns of the skipped commits and of the old site", () => {
+      assertMatch(recoveryOutput, ARCHIVE.commitsSkipped);
+      assertMatch(recoveryOutput, /keeps accepting writes unless it is powered off/);
+    });
+
+    // The first insert and a new one. With --skip-archive, even the archived insert is left out.
+    await step(t, "site b continues without the missed inserts", () => assertSiteBWorks({ rowsAfterInsert: 200 }));
+
+    await t.step("a repeated recover refuses on both nodes", async () => {
+      for (const node of siteB) assertRefusal(await runOn(node, RECOVER), HAS_QUORUM);
+    });
+
+    await t.step("site b archives without missing WAL", async () => {
+      assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
+    });
+
+    await killAtOnce(siteB);
+
+    await t.step("recover refuses on site a, because it finds the archive of site b", async () => {
+      assertRefusal(await runOn(cluster.node(1), "recover --lost 2,3,4"), /has continued in archive/);
+    });
+
+    await t.step("site a is fenced once it meets site b, which keeps its own rows", async () => {
+      await start(siteA);
+      await start(siteB);
+
+      // These are the four inserts that site b has missed.
+      await assertFenced(siteA, { divergedCommits: 4 });
+      await untilRows(siteB, 200);
+    });
+
+    await t.step("init --replace keeps the old data directory of the node that it rejoins", async () => {
+      const output = await replaceNode(cluster, cluster.node(2), { rows: 200 });
+
+      const movedTo = /data directory was moved to (\S+)/.exec(output)?.[1];
+      assert((await Deno.stat(`${movedTo}/pg_wal`)).isDirectory);
+    });
+
+    await t.step("init --replace --rewind keeps the diverged WAL of the node that it rejoins", async () => {
+      await assertRewinds(cluster, cluster.node(1), { rows: 200 });
+    });
+  });
+});
 
 async function untilRows(nodes: readonly PgNode[], rows: number): Promise<void> {
   for (const node of nodes) {
@@ -110,6 +264,7 @@ async function assertFenced(nodes: readonly PgNode[], { divergedCommits }: { div
   }
 }
 
+/** Asserts that a command has failed, and has given that reason. */
 function assertRefusal({ code, text }: RecoverOutput, reason: RegExp): void {
   assertEquals(code, EXIT_FAILURE, text);
   assertMatch(text, reason);
@@ -185,79 +340,11 @@ async function loseSiteAUnevenly(
   await killAtOnce(siteA);
 }
 
-Deno.test("site recovery when one node has the most WAL and another the newest Raft log (R48)", async (t) => {
-  await withPgCluster(TWO_SITES, async (cluster) => {
-    const { siteA, siteB, runOn, assertSiteBWorks } = await addSiteB(cluster);
-    const mostWal = cluster.node(3);
-    const newestLog = cluster.node(4);
-
-    await step(t, "recover refuses while site a is running", async () => {
-      assertRefusal(await runOn(mostWal, RECOVER), HAS_QUORUM);
-    });
-
-    await loseSiteAUnevenly(cluster, { siteA, mostWal, newestLog });
-
-    await step(t, "recover refuses while a node of site b is down", async () => {
-      await until(async () => assertRefusal(await runOn(newestLog, RECOVER), /No response from node3/), {
-        what: "a refusal",
-      });
-    });
-
-    await start([mostWal]);
-
-    await step(t, "recover refuses on a node without the newest Raft log", async () => {
-      assertRefusal(await runOn(mostWal, RECOVER), /Run the command on node4/);
-    });
-
-    await step(t, "recover promotes the node with the most WAL", async () => {
-      const { code, text } = await runOn(newestLog, RECOVER);
-
-      assertEquals(code, 0, text);
-      assertMatch(text, /node3 will become the primary/);
-      await assertSiteBWorks({ rowsAfterInsert: 300 });
-    });
-
-    await step(t, "the promoted node gets the newest Raft entry", async () => {
-      assertEquals(okValue(await mostWal.agent.client.get("late"))?.value, "1");
-    });
-
-    await step(t, "site a accepts writes until it meets a recovered node", async () => {
-      await killAtOnce(siteB);
-      await start(siteA);
-
-      await onPrimary(cluster, INSERT);
-      await crashPrimaryAndFailOver(cluster);
-      await onPrimary(cluster, INSERT);
-    });
-
-    await step(t, "site a is fenced once it meets site b", async () => {
-      await start(siteB);
-
-      await assertFenced(siteA, { divergedCommits: 2 });
-    });
-
-    await step(t, "site b continues without the diverged commits", () => assertSiteBWorks({ rowsAfterInsert: 400 }));
-
-    await step(t, "--rewind rejoins a node from an unknown timeline that is higher than the cluster's", async () => {
-      await assertRewinds(cluster, cluster.node(1), { rows: 400 });
-    });
-
-    await step(t, "--rewind clones a node that has lost its WAL, and keeps its old data directory", async () => {
-      const node = cluster.node(2);
-      const walDir = join(node.dataDir, "pg_wal");
-      for (const name of await listNames(walDir)) await Deno.remove(join(walDir, name), { recursive: true });
-
-      const output = await replaceNode(cluster, node, { flags: ["--rewind"], rows: 400 });
-
-      assertMatch(output, /instead of rewound[^]*previous data directory was moved/);
-    });
-  });
-});
-
 /** Takes site a through Raft terms, log entries, membership changes and a timeline that site b does not see. */
 async function advanceSiteAAlone(cluster: PgCluster, siteA: readonly PgNode[]): Promise<void> {
   for (const { agent } of siteA) await cluster.transferLeadership(agent);
   const { primary, epoch } = await cluster.untilWritable();
+  // The number of entries is arbitrary.
   for (let entry = 0; entry < 200; entry++) okValue(await primary.agent.client.put("unseen", `${entry}`));
 
   // A database node would add commits, for its replication role.
@@ -284,80 +371,3 @@ async function recoverWhileArchiveGrows(node: PgNode, { path }: TestRepository):
   const { code } = await until(() => recovery.status(), { what: "recover exits", timeoutMs: BACKUP_WAIT_MS });
   return `${code}: ${recovery.output()}`;
 }
-
-Deno.test("site recovery after site a has run on without site b (R48)", async (t) => {
-  await using repository = await createTestRepository();
-  // The site here is for the witness. The database nodes override it.
-  const flags = { ...repository.flags, ...NO_SCHEDULED_VERIFY, "node-site": "a" };
-  await withPgCluster({ ...TWO_SITES, flags }, async (cluster) => {
-    const { siteA, siteB, runOn, assertSiteBWorks } = await addSiteB(cluster);
-    await untilRestorable(cluster);
-    await killAtOnce(siteB);
-    await advanceSiteAAlone(cluster, siteA);
-
-    // Site b misses four inserts. The first reaches the archive, and the other three do not.
-    await onPrimary(cluster, INSERT);
-    await untilRestorable(cluster);
-    await repository.setBlocked(true);
-    for (let insert = 0; insert < 3; insert++) await onPrimary(cluster, INSERT);
-    await killAtOnce(siteA);
-    await repository.setBlocked(false);
-    await start(siteB);
-
-    await t.step("recover --skip-archive refuses while the archive grows", async () => {
-      // Only a node with the newest Raft log gets as far as the archive, and either may be that node.
-      const outputs: string[] = [];
-      for (const node of siteB) outputs.push(await recoverWhileArchiveGrows(node, repository));
-
-      assert(outputs.some((output) => ARCHIVE.stillGrowing.test(output)), outputs.join("\n"));
-    });
-
-    const recoveryOutput = await step(t, "of two concurrent recover commands, exactly one succeeds", async () => {
-      const results = await Promise.all(siteB.map((node) => runOn(node, `${RECOVER} --skip-archive`)));
-
-      const output = results.map(({ text }) => text).join("\n");
-      assertEquals(results.map(({ code }) => code).sort(), [0, EXIT_FAILURE], output);
-      return output;
-    });
-
-    await t.step("recover warns of the skipped commits and of the old site", () => {
-      assertMatch(recoveryOutput, ARCHIVE.commitsSkipped);
-      assertMatch(recoveryOutput, /keeps accepting writes unless it is powered off/);
-    });
-
-    await step(t, "site b continues without the missed inserts", () => assertSiteBWorks({ rowsAfterInsert: 200 }));
-
-    await t.step("a repeated recover refuses on both nodes", async () => {
-      for (const node of siteB) assertRefusal(await runOn(node, RECOVER), HAS_QUORUM);
-    });
-
-    await t.step("site b archives without missing WAL", async () => {
-      assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
-    });
-
-    await killAtOnce(siteB);
-
-    await t.step("recover refuses on site a, because it finds the archive of site b", async () => {
-      assertRefusal(await runOn(cluster.node(1), "recover --lost 2,3,4"), /has continued in archive/);
-    });
-
-    await t.step("site a is fenced once it meets site b, which keeps its own rows", async () => {
-      await start(siteA);
-      await start(siteB);
-
-      await assertFenced(siteA, { divergedCommits: 4 });
-      await untilRows(siteB, 200);
-    });
-
-    await t.step("init --replace keeps the old data directory of the node that it rejoins", async () => {
-      const output = await replaceNode(cluster, cluster.node(2), { rows: 200 });
-
-      const movedTo = /data directory was moved to (\S+)/.exec(output)?.[1];
-      assert((await Deno.stat(`${movedTo}/pg_wal`)).isDirectory);
-    });
-
-    await t.step("init --replace --rewind keeps the diverged WAL of the node that it rejoins", async () => {
-      await assertRewinds(cluster, cluster.node(1), { rows: 200 });
-    });
-  });
-});

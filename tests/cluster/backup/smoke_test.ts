@@ -7,7 +7,8 @@ import { queryPreview } from "./support.ts";
 Deno.test("a restore has the rows that were written after the base backup", async () => {
   await using repository = await createTestRepository();
   await withPgCluster({ size: 1, flags: { ...LONG_TIMEOUT_FLAGS, ...repository.flags } }, async (cluster) => {
-    // The first wait is for the automatic base backup, and the second for the table's WAL.
+    // untilRestorable() waits until every commit so far can be restored: first for the automatic base backup, and then
+    // for the table's WAL.
     await untilRestorable(cluster);
     await onPrimary(cluster, "create table orders as select generate_series(1, 7) as id");
     await untilRestorable(cluster);

@@ -50,6 +50,7 @@ function assertStopLosesNothing(stopAll: (primary: string[], standbys: string[][
     const primary = flagsOfNode((await cluster.settled()).primary);
     const standbys = (await cluster.standbys()).map(flagsOfNode);
     await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
+    // The count is arbitrary. The clients keep writing during the stop.
     await ledger.untilAcknowledged(50);
 
     await stopAll(primary, standbys);
@@ -92,10 +93,12 @@ Deno.test("a primary that is stopped right after a switchover archives its commi
     await switchover;
     for (const node of cluster.nodes) await node.kill();
 
+    // Row 1 of writer 1, as inserted above.
     assertEquals(await restoreLedger(nodeFlags), ["1.1"]);
   });
 });
 
+// The test needs `weed`, the program of the S3 server SeaweedFS.
 Deno.test(needing("a cluster with a repository in SeaweedFS", "weed"), async (t) => {
   await using s3 = await startS3Server("weed");
   await withPgCluster({ flags: await bucketFlags(s3) }, async (cluster) => {
@@ -103,9 +106,11 @@ Deno.test(needing("a cluster with a repository in SeaweedFS", "weed"), async (t)
       await untilBackups(cluster, "the first backup is tested", ({ archive }) => archive?.tested_at_ms);
     });
 
+    // From here on the repository hangs, so the WAL of this table stays on the nodes.
     s3.setLatency(() => S3_HANG_MS);
     await onPrimary(cluster, "create table unarchived ()");
 
+    // runCtl() runs `pgraft ctl`, and fails unless that succeeds.
     await step(t, "switches over while the repository hangs", () => runCtl(cluster, "switchover --yes"));
 
     await step(t, "stops while the repository hangs, logging that WAL is left", async () => {

@@ -2,6 +2,9 @@
  * Tests restores of a logical replication subscriber. The publisher's slot has moved on since the backup, so a restored
  * subscription would skip rows, and would take further ones away from the original subscriber.
  *
+ * `runWithoutNode()` runs a shell script in a scratch directory, with access to the repository but to no node. It finds
+ * `pgraft` there after `installProgram()`.
+ *
  * @module
  */
 import { assertEquals, assertMatch } from "@std/assert";
@@ -44,6 +47,7 @@ Deno.test("a restored subscriber does not consume rows from its publisher", asyn
     await t.step("an exported data directory starts no subscription workers", async () => {
       await using cleanup = new AsyncDisposableStack();
       cleanup.defer(async () => void await runWithoutNode(repository, "pg_ctl -D copy stop -m immediate || true"));
+      // This writes a data directory named "copy", which a plain PostgreSQL then starts on.
       await runWithoutNode(repository, "pgraft archive export copy --to latest");
       await runWithoutNode(repository, `pg_ctl -D copy -l copy.log -o "-h '' -k ${repository.root}" start`);
 
@@ -52,6 +56,7 @@ Deno.test("a restored subscriber does not consume rows from its publisher", asyn
       assertEquals(workerLimit, "0\n");
     });
 
+    // `one` is the restore point that the subscriber has created while its subscription was enabled.
     await withRestoreOutput(options, "pgraft restore --to one", async (restored, restoreOutput) => {
       await step(t, "a restore disables the subscription", async () => {
         assertEquals(await onPrimary(restored, "select subenabled from pg_subscription"), "f");

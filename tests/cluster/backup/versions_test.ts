@@ -16,7 +16,7 @@ const POSTGRES_MAJORS = [16, 17, 18, 19];
 /** After its outage, S3 mishandles a random third of this many requests. */
 const FAULTY_REQUEST_COUNT = 30;
 
-/** Runs that scenario as steps, in order. `setBlocked` starts and ends the repository's outage. */
+/** Runs the worst case as steps, in order. `setBlocked` starts and ends the repository's outage. */
 async function runSiteLossSteps(
   t: Deno.TestContext,
   flags: Record<string, string>,
@@ -28,10 +28,14 @@ async function runSiteLossSteps(
     await untilRestorable(cluster);
 
     const tablesFingerprint = await step(t, "an incremental backup stores only changes", () => {
+      // Changes a few rows and tables after a full backup, and asserts that the next backup is under a quarter of its
+      // size. Returns a hash of the tables.
       return makesIncrementalBackup(cluster);
     });
     await step(t, "the incremental backup passes a test restore", () => runBackupCtl(cluster, "verify"));
     const archivedRows = await step(t, "the archive catches up after a failover during an outage", () => {
+      // Kills the primary under write load while the repository is blocked, unblocks it, asserts that the archive has
+      // no gap, and kills the other nodes. Returns the rows that clients wrote until the outage ended.
       return losesTheSite(cluster, setBlocked);
     });
 
@@ -39,6 +43,7 @@ async function runSiteLossSteps(
   });
 
   await step(t, "a restore on a new node has every archived row", async () => {
+    // Runs `pgraft restore --to latest` for a single node, and asserts that it has those rows and that hash.
     await restoresAlone(options, archivedRows, tablesFingerprint);
   });
 }

@@ -2,6 +2,8 @@
  * Tests jobs that are interrupted while their worker processes run. A job is a backup or a test restore, which restores
  * the newest backup into a scratch directory and starts a server on it. The steps run in order on one node.
  *
+ * `runCtl()` runs `pgraft ctl` and `runBackupCtl()` runs `pgraft ctl backup`. Both fail unless the command succeeds.
+ *
  * @module
  */
 import { assertEquals, assertGreater, assertMatch } from "@std/assert";
@@ -105,6 +107,7 @@ async function assertInconclusive(cluster: PgCluster): Promise<void> {
 
 async function runTestRestoreSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
   const node = cluster.node(1);
+  // A test restore of this backup keeps running until it is interrupted.
   await createStallingBackup(cluster);
   const scratchDir = `${await Deno.realPath(node.dataDir)}.pgraft-test`;
 
@@ -168,6 +171,7 @@ async function runTestRestoreSteps(t: Deno.TestContext, cluster: PgCluster): Pro
 Deno.test("interrupted backup jobs", async (t) => {
   await using repository = await createTestRepository();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...repository.flags, ...NO_SCHEDULED_VERIFY };
+  // With this command the node can start worker processes, instead of doing their work itself.
   const command = await commandWithWorkers(repository.root);
   await withPgCluster({ size: 1, command, flags }, async (cluster) => {
     await runBackupSteps(t, cluster, repository);
