@@ -1,6 +1,7 @@
 /**
  * Tests that failover does not depend on the wall clock. `withClocks()` runs each node with a clock that the test can
- * shift. The steps run in order on one cluster, and `underLoad()` keeps clients writing during each shift.
+ * shift. The steps run in order on one cluster, and `underLoad()` keeps clients writing during each shift, and fails if
+ * an acknowledged row is lost. `settled()` waits until all standbys stream, and returns the primary.
  *
  * @module
  */
@@ -38,7 +39,7 @@ async function shiftClocksUnderLoad(
     await underLoad(cluster, async ({ ledger }) => {
       await setClock(node.id, offset);
       assertEquals(await clockOffsetDays(node), Number.parseInt(offset));
-      // Write on for a while, so that the cluster has time to react.
+      // Each call waits for `ROWS` more commits, which gives the cluster time to react.
       await ledger.untilAcknowledged(ROWS);
       await ledger.untilAcknowledged(ROWS);
     });

@@ -12,13 +12,16 @@ import { assertLedgerDetectsDamage, CRASH_SCENARIOS } from "./crashes.ts";
 import { IMPOSTOR_ROLE, IMPOSTOR_SCENARIOS } from "./impostors.ts";
 import { REJOIN_SCENARIOS } from "./rejoin.ts";
 
-const NODE_COUNT = 1;
+const SINGLE_NODE = 1;
 
 // Each pair is a difficult state to put PostgreSQL in, and the event that then strikes it. The same pair runs on a
 // plain PostgreSQL server, which shows what clients should still be able to do.
-testCells("clients can do what they could on a plain PostgreSQL after", NODE_COUNT, [
+testCells("clients can do what they could on a plain PostgreSQL after", SINGLE_NODE, [
+  // A transaction has 100 open subtransactions.
   [STATES.subtransactions, EVENTS.backendKilled],
+  // Transaction IDs are at their limit.
   [STATES.wraparound, EVENTS.cleanRestart],
+  // The superuser's role settings break each of its sessions.
   [STATES.superuserDefaults, EVENTS.backendKilled],
 ]);
 
@@ -26,9 +29,11 @@ testCells("clients can do what they could on a plain PostgreSQL after", NODE_COU
 const IMPOSTOR_HBA_RULE = `host replication ${IMPOSTOR_ROLE} 127.0.0.1/32 trust`;
 
 testOnCluster("no acknowledged row is lost when", { hba: [IMPOSTOR_HBA_RULE] }, [
-  // Under heavy load, a crash hits commits in flight.
+  // Postmasters, pgraft processes and whole nodes are killed or frozen. Under heavy load, that hits commits in flight.
   ...stepsUnderLoad(CRASH_SCENARIOS, "heavy"),
+  // Old primaries return, and an operator promotes or starts servers behind pgraft's back.
   ...stepsUnderLoad(REJOIN_SCENARIOS, "light"),
+  // Clients forge a log message, drop a replication slot, and pose as a synchronous standby.
   ...stepsUnderLoad(IMPOSTOR_SCENARIOS, "light"),
   ["(control: the ledger check detects lost rows)", assertLedgerDetectsDamage],
 ]);

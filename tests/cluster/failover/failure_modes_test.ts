@@ -3,7 +3,9 @@
  *
  * `runScenarios()` runs each scenario as a step while clients write, and then checks that no acknowledged row is lost.
  * The scenarios share a cluster, so each leaves all nodes running. `scenario.before` has the primary and the epoch
- * before the fault. A failover selects a winner among the nodes, and promotes it in a new epoch.
+ * before the fault. An epoch is the term of one primary. A failover selects the node to promote, its winner.
+ * `untilWritable(epoch)` waits for the primary of a later epoch, and `untilFailedOver()` also until that acknowledges
+ * rows. The rules that comments cite are in docs/internals/rules.md.
  *
  * @module
  */
@@ -39,7 +41,7 @@ const COMPOUND_FAILURES: readonly PgTestScenario[] = [
     const next = await untilFailedOver(scenario);
 
     assertNotEquals(next.primary.id, primary.id);
-    // A watchdog process stops PostgreSQL when its agent is gone (R8).
+    // A watchdog process stops PostgreSQL when its agent is gone (rule R8).
     await primary.stopped();
     primary.restart();
   }],
@@ -83,7 +85,7 @@ const COMPOUND_FAILURES: readonly PgTestScenario[] = [
 
     for (const standby of standbys) standby.freeze();
     try {
-      // A primary rejects clients if no standby confirms commits and no Raft leader is known (R28).
+      // A primary rejects clients if no standby confirms commits and no Raft leader is known (rule R28).
       await untilRejectsQueries(before.primary);
     } finally {
       for (const standby of standbys) standby.thaw();

@@ -3,7 +3,8 @@
  * the lower limit: its winner, the standby to be promoted, restarts without hot standby first.
  *
  * The scenarios kill the winner at each stage of that: either only its agent, the pgraft process, or its whole node.
- * They run in order on one cluster while clients write, so each lowers the limit further.
+ * They run in order on one cluster while clients write, so each lowers the limit further, by an arbitrary amount. Each
+ * fails if an acknowledged row is lost.
  *
  * @module
  */
@@ -60,6 +61,7 @@ function interruptWinner(
     winner.restart();
     await switchover;
 
+    // Whichever node ends up as the primary, it must acknowledge rows again.
     await untilFailedOver(scenario);
   };
 }

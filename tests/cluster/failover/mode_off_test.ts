@@ -1,8 +1,12 @@
 /**
  * Tests `synchronous_mode = off`, in which commits wait for no standby and a failover can lose them.
  *
- * The steps of each test run in order on a cluster of three nodes. Every promotion starts a new epoch, and an agent is
- * a node's pgraft process.
+ * The steps of each test run in order on a cluster of three nodes. An agent is a node's pgraft process. An epoch is the
+ * term of one primary: `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys
+ * stream. `runCtl()` runs `pgraft ctl` and expects success, while `tryCtl()` returns any outcome.
+ *
+ * Rule R30 in docs/internals/rules.md: in this mode an unreachable primary is never replaced automatically, and never
+ * fences itself by rejecting clients.
  *
  * @module
  */
@@ -15,12 +19,12 @@ import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/
 import { CHANGE_TIMEOUT_MS, post, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
 const MAXIMUM_LAG = "64kB";
-/** How much WAL the standbys miss, which is far more than that. */
+/** How much WAL the standbys miss, which is far more than `MAXIMUM_LAG`. */
 const UNREPLICATED_BYTES = 1024 * 1024;
 const MD5_HEX_BYTES = 32;
 
 const FAILOVER_TIMEOUT = "2s";
-/** Takes three times as long as that. */
+/** Takes three times as long as `FAILOVER_TIMEOUT`. */
 const OUTLAST_FAILOVER_TIMEOUT = "select pg_sleep(6)";
 
 const SELECT_IDS = "select id from t order by id";
@@ -84,6 +88,7 @@ Deno.test("in mode off, when the primary's machine is lost with an unreplicated 
 
     await runSteps(t, cluster, [
       ["the cluster asks the operator instead of failing over", async () => {
+        // A finding is the code with which the cluster explains its state.
         await untilFinding(cluster, /^(failover_deferred|commits_may_be_missing)$/);
 
         assertMatch((await tryCtl(cluster, "status")).out, /Power\s+it\s+off[^]*synchronous_commit/);
@@ -96,6 +101,7 @@ Deno.test("in mode off, when the primary's machine is lost with an unreplicated 
       ["a failover is refused beyond maximum_lag_on_failover", async () => {
         const { err } = await tryCtl(cluster, "failover --allow-data-loss --yes");
 
+        // The standbys lack 1 MB of WAL, and the limit is 64 kB.
         assertMatch(err, /exceeds maximum_lag_on_failover/);
       }],
       ["--ignore-lag forces the failover, with a warning about the old primary", async () => {
@@ -107,6 +113,7 @@ Deno.test("in mode off, when the primary's machine is lost with an unreplicated 
       ["the new primary lacks the unreplicated row", async () => {
         const next = await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
 
+        // Row 1 was replicated, and row 2 was not.
         assertEquals((await next.primary.query(SELECT_IDS)).rows, [["1"]]);
       }],
       ["the old primary gives up that row when it rejoins", async () => {
@@ -133,7 +140,7 @@ Deno.test("in mode off, when the primary's machine is lost with an unreplicated 
   });
 });
 
-Deno.test("in mode off, the cluster does nothing that could lose a commit (R30)", async (t) => {
+Deno.test("in mode off, the cluster does nothing that could lose a commit", async (t) => {
   await withPgCluster({}, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
     const standbys = await bothStandbys(cluster);
@@ -171,7 +178,7 @@ Deno.test("in mode off, the cluster does nothing that could lose a commit (R30)"
   });
 });
 
-Deno.test("in mode off, the primary keeps accepting writes after its agent has stopped cleanly (R30)", async () => {
+Deno.test("in mode off, the primary keeps accepting writes after its agent has stopped cleanly", async () => {
   await withPgCluster({ flags: { "postgresql-on-stop": "keep" } }, async (cluster) => {
     const { primary } = await cluster.settled();
     await setClusterSettings(primary, { synchronous_mode: "off" });
@@ -179,6 +186,7 @@ Deno.test("in mode off, the primary keeps accepting writes after its agent has s
 
     await primary.agent.terminate();
 
+    // This would throw if the primary had stopped, or rejected clients.
     await primary.query("create table kept ()");
   });
 });

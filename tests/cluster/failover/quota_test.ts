@@ -21,6 +21,7 @@ import { Pods, startBusyClients } from "./pods.ts";
 const THROTTLED_CORES = 0.15;
 const NORMAL_CORES = 0.5;
 const BUSY_BACKENDS = 30;
+/** The highest nice value of Linux. */
 const LOWEST_PRIORITY = 19;
 /** So many acknowledged rows show that writes work. */
 const ROWS = 30;
@@ -81,6 +82,7 @@ Deno.test("a cluster under a tight CPU quota (needs cgroups)", { ignore: !await 
       await step("reports the throttling in its status", async () => {
         const text = await untilCpuShortageReported(standby, primary);
 
+        // 0.15 is THROTTLED_CORES.
         assertMatch(text, /CPU limit \(throttled at 0.15 cores/);
       });
 
@@ -95,9 +97,11 @@ Deno.test("a cluster under a tight CPU quota (needs cgroups)", { ignore: !await 
         await cluster.untilWritable(epoch, TIMEOUT_MS);
         // This releases the clients that still wait for the frozen node.
         await primary.kill();
+        // A few rows suffice to show that the new primary works.
         await ledger.untilAcknowledged(2, TIMEOUT_MS);
 
         const current = await cluster.untilWritable();
+        // Each further attempt at a failover would have used up another epoch.
         assertEquals(current.epoch, epoch + 1);
       });
     });

@@ -79,7 +79,8 @@ function testScenarios(name: string, options: PgClusterOptions, scenarios: reado
 }
 
 testScenarios("a failover succeeds when", {}, [
-  ["the primary freezes while a standby is cloned from it (R29)", async (scenario) => {
+  // Rule R29 in docs/internals/rules.md: waiting for a dead source must not hold up the next promotion.
+  ["the primary freezes while a standby is cloned from it", async (scenario) => {
     const { cluster, before: { primary } } = scenario;
     const standby = await firstStandby(cluster);
     await primary.query(CREATE_LARGE_TABLE, CREATE_TIMEOUT_MS);
@@ -105,6 +106,7 @@ testScenarios("a node is cloned when", {}, [
 
     await oldPrimary.killAgent();
     sendSignal(rewindPid, "SIGKILL");
+    // The agent creates this file for the duration of a rewind, and clones if it finds it at its start.
     assert(await pathExists(`${oldPrimary.dataDir}.rewinding`), "The rewind finished before it was killed");
     oldPrimary.restart();
 
@@ -191,6 +193,7 @@ testSteps("a failover to a standby that lacks a commit", { size: 2, witness: tru
     const record = present((await cluster.history())[0], "the newest record");
 
     assertEquals(record.kind, "forced");
+    // These rules say which nodes may have acknowledged commits: here the old primary, on its own.
     assertGreater(record.overridden_sync_rules.length, 0);
   });
 
@@ -202,6 +205,7 @@ testSteps("a failover to a standby that lacks a commit", { size: 2, witness: tru
       const { rows } = await until(() => node.query("select count(*) from ledger"), {
         what: `node ${node.id} accepts connections`,
       });
+      // The old primary's lone commit was the only row of this table.
       assertEquals(rows, [["0"]]);
     }
   });

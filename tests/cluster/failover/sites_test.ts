@@ -52,6 +52,7 @@ testOnCluster("a second site", {
   ["has no synchronous standby", async (cluster) => {
     const { sync } = await cluster.view();
 
+    // Node 2 is the only standby in the primary's site.
     assertEquals(sync?.standbys, [2]);
   }],
   ["has its lag shown by status", async (cluster) => {
@@ -60,6 +61,7 @@ testOnCluster("a second site", {
     });
   }],
   ["cannot be switched over to by naming one of its nodes", async (cluster) => {
+    // Node 3 is in the site "west".
     const { err } = await tryCtl(cluster, "switchover 3 --yes");
 
     assertMatch(err, /switchover --site west/);
@@ -86,6 +88,7 @@ testOnCluster("a second site", {
     ["can be switched over to and back without a clone", async ({ cluster }) => {
       const clonesBefore = countClones(cluster);
 
+      // The documented command is `pgraft ctl switchover --site west --yes`.
       await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/zones-and-regions.md#switch"));
       await assertPrimaryIsIn(cluster, WEST);
       await untilRelay(cluster, MAIN);

@@ -1,6 +1,6 @@
 /**
- * The shortest failover test: kills the primary of a three-node cluster under heavy write load, in each of the ways in
- * `crashes.ts`, and checks that every acknowledged row survives.
+ * The shortest failover test: kills the primary of a three-node cluster under heavy write load, first only its
+ * postmaster and then its whole node, and checks that every acknowledged row survives.
  *
  * @module
  */

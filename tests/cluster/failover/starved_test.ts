@@ -84,7 +84,8 @@ async function freezeStreamTo(standby: PgNode, primary: PgNode): Promise<void> {
   sendSignal(Number(rows[0]?.[0]), "SIGSTOP");
 }
 
-Deno.test("a failover keeps the commits that a starved standby has flushed but not replayed (R13)", () =>
+// Rule R13 in docs/internals/rules.md: a standby's position is the end of the WAL on its disk, replayed or not.
+Deno.test("a failover keeps the commits that a starved standby has flushed but not replayed", () =>
   withPgCluster({}, (cluster) =>
     underLoad(cluster, async (scenario) => {
       const { ledger, before: { primary } } = scenario;

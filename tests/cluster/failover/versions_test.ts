@@ -24,6 +24,7 @@ import {
 } from "../../kits/postgres/scenario_kit.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 
+/** The programs of PostgreSQL 14. Its test is skipped without them. */
 const OLDEST_BIN_DIR = Deno.env.get("TEST_OLDEST_BIN_DIR");
 /** How many commits the old primary makes that reach no standby. */
 const UNREPLICATED_COMMITS = 3;
@@ -42,6 +43,7 @@ const CLONE_DIVERGED_PRIMARY: PgTestScenario = [
     await cluster.settled();
 
     assertMatch(oldPrimary.agent.process().output(), AGENT.clonedFromNode);
+    // The history counts the commits that the old primary has lost. Clients may have added unacknowledged ones.
     const [failover] = await cluster.history();
     assertGreaterOrEqual(failover?.discarded_wal[0]?.commits ?? 0, UNREPLICATED_COMMITS);
     // killWithUnreplicatedWal() inserts its rows as writer 0.
@@ -103,6 +105,7 @@ for (const major of [16, 17, 18, 19]) {
       });
 
       await runScenarios(t, cluster, [CLONE_DIVERGED_PRIMARY]);
+      // This scenario tags one standby with `clonefrom`, and asserts that the other is then cloned from it.
       if (major === MAJOR_WITH_CLONE_FROM_STANDBY) await runScenarios(t, cluster, [CLONE_FROM_STANDBY]);
 
       // The file can change between the two readings, so the comparison is repeated.
@@ -145,6 +148,7 @@ Deno.test("health reports a node whose collation version differs from the databa
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
 
+    // The made-up version 1 differs from that of the installed ICU library.
     await primary.query(
       "create database old template template0 locale_provider icu icu_locale 'en' collation_version '1'",
     );

@@ -8,6 +8,9 @@
  * scenario runs while clients insert rows (`ledger`), and fails if an acknowledged row is lost. `before` is the primary
  * and the epoch at its start.
  *
+ * Rules in docs/internals/rules.md: R6 lets only a cluster of two database nodes degrade, and R20 has a primary prove
+ * that its standbys confirm commits.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
@@ -24,7 +27,7 @@ import {
   testOnCluster,
 } from "../../kits/postgres/scenario_kit.ts";
 
-/** Kills the standby, and waits until the primary acknowledges commits without it (R6). Returns the standby. */
+/** Kills the standby, and waits until the primary acknowledges commits without it. Returns the standby. */
 async function degrade({ cluster, ledger }: FaultUnderLoad): Promise<PgNode> {
   const standby = present((await cluster.standbys())[0], "a standby");
   await standby.kill();
@@ -64,12 +67,13 @@ const SCENARIOS: readonly PgTestScenario[] = [
     before.primary.restart();
     await cluster.settled();
 
-    // The new primary had no synchronous standby, so it must verify that commits wait for one again (R20).
+    // The new primary had no synchronous standby, so it must verify that commits wait for one again.
     const logSinceReturn = newPrimary.agent.process().output().slice(logOffset);
     assertMatch(logSinceReturn, /code=synchronous_commit_verified/);
   }],
   ["a stale standby waits for the dead primary instead of being promoted", async (scenario) => {
     const { cluster, before } = scenario;
+    // The standby is stale because it misses the rows that the primary then commits alone.
     const staleStandby = await degrade(scenario);
     await before.primary.kill();
     staleStandby.restart();

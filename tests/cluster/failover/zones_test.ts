@@ -41,6 +41,7 @@ async function untilStatusShows(cluster: PgCluster, pattern: RegExp, timeoutMs =
 testOnCluster("with two zones and a witness", {
   size: 4,
   witness: true,
+  // Only the witness keeps this zone, because `flagsOf` overrides it on the database nodes.
   flags: { "node-zone": "c" },
   flagsOf: (id) => ({ "node-zone": zoneOf(id) }),
 }, [
@@ -59,6 +60,7 @@ testOnCluster("with two zones and a witness", {
   ["the witness cannot be removed, because one zone would hold half of the votes", async (cluster) => {
     const { err } = await tryCtl(cluster, `node remove ${WITNESS_ID} --yes`);
 
+    // Without the witness, zones a and b would have two votes each.
     assertMatch(err, /2 of the 4 votes. Add a witness/);
   }],
   ["synchronous replication cannot be turned off", async (cluster) => {
@@ -94,6 +96,7 @@ testOnCluster("with two zones and a witness", {
       const { primary } = await cluster.untilWritable(epoch);
       assertEquals(zoneOf(primary.id), "a");
       const [latestChange] = await cluster.history();
+      // The way back to zone a is planned, unlike the failover before it.
       assertEquals(latestChange?.kind, "switchover");
     }],
   ]),
