@@ -4,8 +4,8 @@
  *
  * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
  * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. A witness is an extra
- * node that only votes in Raft. `LONG_TIMEOUT_FLAGS` keeps a busy machine from causing a failover. Numbers such as R9
- * refer to docs/internals/rules.md.
+ * node that only votes in Raft. `LONG_TIMEOUT_FLAGS` keeps a busy machine from causing a failover. The rules that
+ * comments cite are in docs/internals/rules.md.
  *
  * @module
  */
@@ -36,11 +36,13 @@ async function createOperatorDirectory({ dataDir }: PgNode): Promise<string> {
   return directory;
 }
 
-Deno.test("a clone does not delete a pg.old directory that the operator created (R29)", () =>
+// Rule R29: a clone keeps the data that it replaces until it streams, and then deletes it.
+Deno.test("a clone does not delete a pg.old directory that the operator created", () =>
   withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const standby = present((await cluster.standbys())[0], "a standby");
     const operatorDirectory = await createOperatorDirectory(standby);
 
+    // `pgraft ctl node reinit` clones the node anew. runCtl() fails unless the command succeeds.
     await runCtl(cluster, `node reinit ${standby.id} --yes`);
     await untilLogged(standby, AGENT.replacedDataDeleted);
     // Once the agent has exited, no deletion is still in progress.
@@ -53,6 +55,7 @@ testSteps("a housekeeping task that keeps failing", { size: 1, flags: LONG_TIMEO
   const { primary } = await cluster.settled();
   await stopAgentAndBlockGuard(primary);
   primary.agent.restart();
+  // The failing task is the start of the guard. Its warning names the blocked file.
   await untilLogged(primary, /guard\.takeover/);
 
   await step("does not block repeated reloads", async () => {
@@ -67,7 +70,8 @@ testSteps("a housekeeping task that keeps failing", { size: 1, flags: LONG_TIMEO
   });
 });
 
-Deno.test("a primary that has lost both standbys rejects connections even if its guard cannot start (R28)", () =>
+// Rule R28: a primary that has neither a Raft leader nor a standby that confirms commits fences itself.
+Deno.test("a primary that has lost both standbys rejects connections even if its guard cannot start", () =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
     const standbys = await bothStandbys(cluster);

@@ -7,8 +7,11 @@
  * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. An epoch is the term of
  * one primary: `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream.
  * `runCtl()` runs `pgraft ctl` and expects success, while `tryCtl()` returns any outcome. `LONG_TIMEOUT_FLAGS` keeps a
- * busy machine from causing a failover. The steps of a test share its cluster, and run in order until one fails.
- * Numbers such as R9 refer to docs/internals/rules.md.
+ * busy machine from causing a failover. The steps of a test share its cluster, and run in order until one fails. The
+ * rules that comments cite are in docs/internals/rules.md.
+ *
+ * Rule R29 says when a data directory is cloned, and how. An automatic clone needs a proven cause, which neither a
+ * failed start nor an unreadable directory is.
  *
  * @module
  */
@@ -56,8 +59,9 @@ const MB = 1024 * 1024;
 const DISK_MB = 200;
 /** With a fillfactor of 10, each row of the table `big` takes a page of 8 kB. So many make 100 MB. */
 const BIG_TABLE_ROWS = 12800;
-/** What a seed must save if it has the whole table `big`, and if it is left from an interrupted clone. */
+/** A seed that has the whole table `big` must save nine tenths of its 100 MB. */
 const SAVED_BY_FULL_SEED = 90 * MB;
+/** A loose lower bound for a seed that is left from a clone which was interrupted after 40 MB or more. */
 const SAVED_BY_RESUMING = 10 * MB;
 const UNLIMITED_RATE = "0";
 
@@ -77,100 +81,7 @@ function testWithMounts(name: string, options: PgClusterOptions, run: ClusterTes
   Deno.test(name, { ignore: !CAN_MOUNT }, (t) => withPgCluster(options, (cluster) => run(cluster, orderedSteps(t))));
 }
 
-async function firstStandby(cluster: PgCluster): Promise<PgNode> {
-  return present((await cluster.standbys())[0], "a standby");
-}
-
-function stagingDirOf({ dataDir }: PgNode): string {
-  return `${dataDir}.pgraft-new`;
-}
-
-/** Returns what a node's agent has logged since its last start. */
-function logOf({ agent }: PgNode): string {
-  return agent.process().output();
-}
-
-/** Kills a node and deletes its data directory, so that its next start clones. */
-async function killAndWipe(node: PgNode): Promise<void> {
-  await node.kill();
-  await Deno.remove(node.dataDir, { recursive: true });
-}
-
-async function createTablespaceLocation(location: string): Promise<void> {
-  await Deno.mkdir(location);
-  await chownToNodeUser(location);
-}
-
-/** Creates a file that takes all but `freeKb` of its disk. */
-async function fillDiskExcept(path: string, { freeKb }: { freeKb: number }): Promise<void> {
-  const script = 'free=$(df --output=avail -k "$(dirname "$0")" | tail -1); fallocate -l $((free - $1))K "$0"';
-  await runTool(["sh", "-c", script, path, String(freeKb)]);
-}
-
-/** Moves a node's directory, with pgraft's files and PostgreSQL's, to a small disk. */
-async function moveToSmallDisk(node: PgNode, sizeMb = DISK_MB): Promise<AsyncDisposable> {
-  const { directory } = node.agent;
-  const disk = await mountDisk(sizeMb);
-  await node.kill();
-  await runTool(["cp", "-a", `${directory}/.`, disk.path]);
-  await runTool(["mount", "--bind", disk.path, directory]);
-  node.restart();
-  await node.agent.ready();
-  return {
-    async [Symbol.asyncDispose](): Promise<void> {
-      await node.kill();
-      await runTool(["umount", "--lazy", directory]);
-      await disk[Symbol.asyncDispose]();
-    },
-  };
-}
-
-function untilState(cluster: PgCluster, { id }: PgNode, state: RegExp): Promise<void> {
-  return until(async () => {
-    const member = (await cluster.view()).members.find((member) => member.id === id);
-    assertMatch(member?.state ?? "", state);
-  }, { what: `node ${id} is ${state}` });
-}
-
-/** Throttles clones, so that a test can interrupt them. Does not wait for a node that is down to apply the rate. */
-function setCloneRate(cluster: PgCluster, rate: string): Promise<unknown> {
-  return tryCtl(cluster, `config set postgresql.clone_max_rate=${rate} --timeout 5`);
-}
-
-/** Waits until a node's clone has got through so many bytes of the database, sent or not. */
-function untilCompared(cluster: PgCluster, { id }: PgNode, bytes: number): Promise<unknown> {
-  return until(async () => {
-    const progress = (await cluster.view()).members.find((member) => member.id === id)?.transfer_progress;
-    return (progress?.done_bytes ?? 0) >= bytes || null;
-  }, { what: `node ${id} has compared ${bytes} bytes`, timeoutMs: LONG_STATEMENT_MS });
-}
-
-/** Waits until a node has cloned since its last start, and returns how many bytes its seed has saved. */
-async function untilClonedSavingBytes(node: PgNode): Promise<number> {
-  const [, compared, sent] = await until(
-    () => /code=clone_completed.* compared_bytes=(\d+) sent_bytes=(\d+)/.exec(logOf(node)),
-    { what: "the clone is complete", timeoutMs: LONG_STATEMENT_MS },
-  );
-  return Number(compared) - Number(sent);
-}
-
-/** Creates the table `big`, which causes little WAL. Only full-page images give all nodes the same bytes. */
-async function createBigTable(cluster: PgCluster): Promise<void> {
-  const { primary } = await cluster.settled();
-  await primary.query(
-    `create table big with (fillfactor = 10, autovacuum_enabled = off)
-     as select repeat('x', 700) from generate_series(1, ${BIG_TABLE_ROWS})`,
-    LONG_STATEMENT_MS,
-  );
-  for (const statement of ["checkpoint", "vacuum freeze big"]) await primary.query(statement, LONG_STATEMENT_MS);
-  await cluster.settled();
-}
-
-async function assertHasBigTable(node: PgNode): Promise<void> {
-  assertEquals(await valueOn(node, "select count(*) from big"), String(BIG_TABLE_ROWS));
-}
-
-// Full disks
+// Full disks. Rule R4: a standby stops counting for commits before its data is discarded to make room.
 
 testWithMounts(
   "a tablespace on another disk does not count toward the disk space that a clone needs",
@@ -183,7 +94,7 @@ testWithMounts(
     const standby = await cluster.add(2);
     await cluster.settled();
     await using _disk = await moveToSmallDisk(standby);
-    // 128 rows take 1 MB, so the table is a little larger than the standby's small disk.
+    // 128 rows take 1 MB, so 130 for each MB make the table a little larger than the standby's small disk.
     await primary.query(
       `create table big with (fillfactor = 10, autovacuum_enabled = off) tablespace space
        as select repeat('x', 700) from generate_series(1, ${DISK_MB * 130})`,
@@ -191,6 +102,7 @@ testWithMounts(
     );
     await cluster.settled();
 
+    // The command would fail if the clone wanted room for that table on the small disk.
     await runCtl(cluster, `node reinit ${standby.id} --discard --yes`);
 
     await cluster.settled();
@@ -199,7 +111,7 @@ testWithMounts(
 
 const TOO_LITTLE_FOR_A_SECOND_DATA_DIR = { freeKb: 12000 };
 
-testWithMounts("on a full disk, a clone overwrites a half-rewound data directory (R4)", TWO_NODES, async (cluster) => {
+testWithMounts("on a full disk, a clone overwrites a half-rewound data directory", TWO_NODES, async (cluster) => {
   const standby = await firstStandby(cluster);
   await using _disk = await moveToSmallDisk(standby);
   await standby.kill();
@@ -214,7 +126,7 @@ testWithMounts("on a full disk, a clone overwrites a half-rewound data directory
 });
 
 testWithMounts(
-  "on a full disk, reinit --discard deletes the data that an interrupted clone has set aside (R4)",
+  "on a full disk, reinit --discard deletes the data that an interrupted clone has set aside",
   TWO_NODES,
   async (cluster) => {
     const standby = await firstStandby(cluster);
@@ -258,7 +170,7 @@ testWithMounts("a clone whose disk is about to fill up", TWO_NODES, async (clust
   await untilCompared(cluster, standby, 40 * MB);
 
   await step("stops, and reports the space that it needs", async () => {
-    // The rest of the clone needs more than 60 MB.
+    // Of the 100 MB of the table `big`, at least 60 MB are still to come, and only 50 MB stay free.
     await fillDiskExcept(filler, { freeKb: 50000 });
 
     await untilStatusMessage(cluster, standby, INSTANCE.tooLittleSpace);
@@ -275,7 +187,7 @@ testWithMounts("a clone whose disk is about to fill up", TWO_NODES, async (clust
 
 /** Uses up the small disks of standbys: most with a table that is rolled back, and the rest with a file. */
 async function fillStandbyDisks(cluster: PgCluster, primary: PgNode, standbys: readonly PgNode[]): Promise<void> {
-  // The table alone takes 70 % of a disk, and its WAL as much again.
+  // At 700 rows of 1 kB for each MB, the table alone takes 70 % of a disk, and its WAL as much again.
   await primary.query(
     `begin; create table big as select repeat('x', 1000) from generate_series(1, ${DISK_MB * 700}); rollback`,
     LONG_STATEMENT_MS,
@@ -294,7 +206,7 @@ function untilSuggestedReinit(cluster: PgCluster, { id }: PgNode): Promise<strin
   }, { what: "status names the command" });
 }
 
-testWithMounts("when the disks of both standbys fill up (R4)", THREE_NODES, async (cluster, step) => {
+testWithMounts("when the disks of both standbys fill up", THREE_NODES, async (cluster, step) => {
   const standbys = await bothStandbys(cluster);
   const [first, second] = standbys;
   await using _firstDisk = await moveToSmallDisk(first);
@@ -343,8 +255,9 @@ testWithMounts("when the disks of both standbys fill up (R4)", THREE_NODES, asyn
 test("a clone switches to another source when its source hangs", {}, async (cluster) => {
   const { primary } = await cluster.settled();
   const [cloned, source] = await bothStandbys(cluster);
+  // Clones prefer a node with this tag as their source.
   await runCtl(cluster, `node tags ${source.id} clonefrom=true`);
-  // At this rate, the clone of this table is still running when its source freezes.
+  // The table takes about 60 MB, so at 1 MB per second its clone is still running when its source freezes.
   await primary.query(
     "create table big with (fillfactor = 10) as select repeat('x', 700) from generate_series(1, 8000)",
   );
@@ -399,7 +312,7 @@ async function corruptPageOn(standby: PgNode, primary: PgNode): Promise<void> {
 }
 
 testUnderLoad(
-  "a clone falls back to the primary when its source has a corrupt page (R29)",
+  "a clone falls back to the primary when its source has a corrupt page",
   THREE_NODES,
   async ({ cluster, before: { primary } }) => {
     const [cloned, source] = await bothStandbys(cluster);
@@ -408,6 +321,7 @@ testUnderLoad(
 
     await runCtl(cluster, `node reinit ${cloned.id} --yes --timeout 40`);
 
+    // The log shows a checksum error, and then a clone from the primary.
     assertMatch(cloned.agent.output(), new RegExp(`checksum[^]*node ?${primary.id} code=clone_completed`));
     await cluster.settled();
   },
@@ -513,6 +427,7 @@ testWithMounts("a clone amid power losses", TWO_NODES, async (cluster, step) => 
   await killAndWipe(standby);
   await using disk = await moveToVolatileDisk(standby);
 
+  // Two arbitrary points, early and late in the 100 MB of the table `big`.
   for (const megabytes of [30, 70]) {
     await step(`gets as far as ${megabytes} MB, where the power fails`, async () => {
       standby.restart();
@@ -543,6 +458,7 @@ testWithMounts("a clone amid power losses", TWO_NODES, async (cluster, step) => 
 
 test("a node that becomes the primary deletes its interrupted clone", {}, async (cluster) => {
   const standby = await firstStandby(cluster);
+  // This copy stands for what an interrupted clone leaves.
   await runTool(["cp", "-a", standby.dataDir, stagingDirOf(standby)]);
 
   await runCtl(cluster, `switchover ${standby.id} --yes`);
@@ -647,6 +563,7 @@ testWithMounts("a mounted pg_stat_tmp", TWO_NODES, async (cluster, step) => {
   await using _mount = await makeMountPoint(standby, join(standby.dataDir, "pg_stat_tmp"));
 
   await step("does not prevent the clone of a half-rewound node", async () => {
+    // An interrupted rewind leaves this file, which forces a clone.
     await Deno.writeTextFile(rewindMarker(standby.dataDir), "");
 
     standby.restart();
@@ -750,7 +667,7 @@ async function writeWalThatNeeds(location: string, primary: PgNode): Promise<voi
   await Deno.remove(location, { recursive: true });
 }
 
-testWithMounts("restart retries a crashing standby that cannot be cloned (R29)", TWO_NODES, async (cluster) => {
+testWithMounts("restart retries a crashing standby that cannot be cloned", TWO_NODES, async (cluster) => {
   const { primary } = await cluster.settled();
   const standby = await firstStandby(cluster);
   const location = join(cluster.root, "space");
@@ -777,7 +694,7 @@ const WRONG_PERMISSIONS = [
   { name: "an unreadable data directory", directory: ".", mode: 0o000, error: UNREADABLE },
 ];
 
-test("a standby with wrong permissions (R29)", THREE_NODES, async (cluster, step) => {
+test("a standby with wrong permissions", THREE_NODES, async (cluster, step) => {
   const standby = await firstStandby(cluster);
 
   for (const { name, directory, mode, error } of WRONG_PERMISSIONS) {
@@ -802,7 +719,7 @@ test("a standby with wrong permissions (R29)", THREE_NODES, async (cluster, step
   }
 });
 
-test("a standby that crashes and becomes unreadable at once keeps reporting (R29)", THREE_NODES, async (cluster) => {
+test("a standby that crashes and becomes unreadable at once keeps reporting", THREE_NODES, async (cluster) => {
   const standby = await firstStandby(cluster);
 
   // The agent is frozen, so that it finds both faults together.
@@ -817,8 +734,9 @@ test("a standby that crashes and becomes unreadable at once keeps reporting (R29
   await cluster.settled();
 });
 
+// Rule R21: a standby's rejoin never waits for the primary to accept clients, or each would wait for the other.
 test(
-  "reinit replaces a standby that fails to start while the promoted primary waits for it (R21)",
+  "reinit replaces a standby that fails to start while the promoted primary waits for it",
   { ...TWO_NODES, flags: { ...LONG_TIMEOUT_FLAGS, "cluster-synchronous-mode": "strict" } },
   async (cluster) => {
     const { primary, epoch } = await cluster.settled();
@@ -836,3 +754,98 @@ test(
     await cluster.untilWritable(epoch);
   },
 );
+
+// Shared by the sections above
+
+async function firstStandby(cluster: PgCluster): Promise<PgNode> {
+  return present((await cluster.standbys())[0], "a standby");
+}
+
+function stagingDirOf({ dataDir }: PgNode): string {
+  return `${dataDir}.pgraft-new`;
+}
+
+/** Returns what a node's agent has logged since its last start. */
+function logOf({ agent }: PgNode): string {
+  return agent.process().output();
+}
+
+/** Kills a node and deletes its data directory, so that its next start clones. */
+async function killAndWipe(node: PgNode): Promise<void> {
+  await node.kill();
+  await Deno.remove(node.dataDir, { recursive: true });
+}
+
+async function createTablespaceLocation(location: string): Promise<void> {
+  await Deno.mkdir(location);
+  await chownToNodeUser(location);
+}
+
+/** Creates a file that takes all but `freeKb` of its disk. */
+async function fillDiskExcept(path: string, { freeKb }: { freeKb: number }): Promise<void> {
+  const script = 'free=$(df --output=avail -k "$(dirname "$0")" | tail -1); fallocate -l $((free - $1))K "$0"';
+  await runTool(["sh", "-c", script, path, String(freeKb)]);
+}
+
+/** Moves a node's directory, with pgraft's files and PostgreSQL's, to a small disk. */
+async function moveToSmallDisk(node: PgNode, sizeMb = DISK_MB): Promise<AsyncDisposable> {
+  const { directory } = node.agent;
+  const disk = await mountDisk(sizeMb);
+  await node.kill();
+  await runTool(["cp", "-a", `${directory}/.`, disk.path]);
+  await runTool(["mount", "--bind", disk.path, directory]);
+  node.restart();
+  await node.agent.ready();
+  return {
+    async [Symbol.asyncDispose](): Promise<void> {
+      await node.kill();
+      await runTool(["umount", "--lazy", directory]);
+      await disk[Symbol.asyncDispose]();
+    },
+  };
+}
+
+function untilState(cluster: PgCluster, { id }: PgNode, state: RegExp): Promise<void> {
+  return until(async () => {
+    const member = (await cluster.view()).members.find((member) => member.id === id);
+    assertMatch(member?.state ?? "", state);
+  }, { what: `node ${id} is ${state}` });
+}
+
+/** Throttles clones, so that a test can interrupt them. Does not wait for a node that is down to apply the rate. */
+function setCloneRate(cluster: PgCluster, rate: string): Promise<unknown> {
+  return tryCtl(cluster, `config set postgresql.clone_max_rate=${rate} --timeout 5`);
+}
+
+/** Waits until a node's clone has got through so many bytes of the database, sent or not. */
+function untilCompared(cluster: PgCluster, { id }: PgNode, bytes: number): Promise<unknown> {
+  return until(async () => {
+    const progress = (await cluster.view()).members.find((member) => member.id === id)?.transfer_progress;
+    return (progress?.done_bytes ?? 0) >= bytes || null;
+  }, { what: `node ${id} has compared ${bytes} bytes`, timeoutMs: LONG_STATEMENT_MS });
+}
+
+/** Waits until a node has cloned since its last start, and returns how many bytes its seed has saved. */
+async function untilClonedSavingBytes(node: PgNode): Promise<number> {
+  const [, compared, sent] = await until(
+    () => /code=clone_completed.* compared_bytes=(\d+) sent_bytes=(\d+)/.exec(logOf(node)),
+    { what: "the clone is complete", timeoutMs: LONG_STATEMENT_MS },
+  );
+  return Number(compared) - Number(sent);
+}
+
+/** Creates the table `big`, which causes little WAL. Only full-page images give all nodes the same bytes. */
+async function createBigTable(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await primary.query(
+    `create table big with (fillfactor = 10, autovacuum_enabled = off)
+     as select repeat('x', 700) from generate_series(1, ${BIG_TABLE_ROWS})`,
+    LONG_STATEMENT_MS,
+  );
+  for (const statement of ["checkpoint", "vacuum freeze big"]) await primary.query(statement, LONG_STATEMENT_MS);
+  await cluster.settled();
+}
+
+async function assertHasBigTable(node: PgNode): Promise<void> {
+  assertEquals(await valueOn(node, "select count(*) from big"), String(BIG_TABLE_ROWS));
+}

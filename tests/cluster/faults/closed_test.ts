@@ -6,6 +6,9 @@
  * acknowledged row is lost. The steps of a test share its cluster, and run in order until one fails. `docBlock()`
  * returns commands from a runbook, which the test runs.
  *
+ * Rule R49 in docs/internals/rules.md: every node has the same catalog and would fail alike, so the failovers stop once
+ * no other node can do better.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
@@ -76,7 +79,7 @@ const CASES = [
 ];
 
 for (const { size, cause, fix } of CASES) {
-  testStepsUnderLoad(`after "${cause}" on a ${size}-node cluster (R49)`, { size }, async (scenario, step) => {
+  testStepsUnderLoad(`after "${cause}" on a ${size}-node cluster`, { size }, async (scenario, step) => {
     const { cluster, before: { primary, epoch } } = scenario;
     // The operator will apply the fix as this second superuser.
     using session = await primary.connect("template1");
@@ -100,6 +103,7 @@ for (const { size, cause, fix } of CASES) {
       primary.killPostmaster();
 
       const winner = await untilWinnerWaits(cluster, epoch);
+      // Each attempt to promote a node uses up one epoch.
       const attempts = winner.epoch - epoch;
       assert(attempts <= size, `${attempts} attempts`);
       return winner;
@@ -142,6 +146,7 @@ for (const { size, cause, fix } of CASES) {
       return await cluster.settled();
     });
 
+    // While the winner waited, the role `app` could log in there.
     await step("the local socket no longer admits other roles", async () => {
       const isAdmitted = await runLocally(recovered.primary, "app", "select");
 

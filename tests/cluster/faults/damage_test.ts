@@ -1,6 +1,6 @@
 /**
- * Tests that WAL lost from a disk loses no acknowledged commit (R38 in docs/internals/rules.md). `damageWal()` zeroes
- * one sector of a dead node's WAL, so that its recovery ends there.
+ * Tests that WAL lost from a disk loses no acknowledged commit (rule R38 in docs/internals/rules.md). `damageWal()`
+ * zeroes one sector of a dead node's WAL, so that its recovery ends there.
  *
  * Each cluster has three nodes. A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends
  * both like a power loss, and `restart()` starts the agent again. An epoch is the term of one primary:
@@ -34,7 +34,7 @@ import { AGENT } from "../../wording/patterns/agent.ts";
 import { testSteps, testStepsUnderLoad } from "../ordered_steps.ts";
 import { untilBlockShows, untilBlockShowsRecovery } from "./runbooks.ts";
 
-/** The sector that `damageWal()` zeroes ends at most this far after the given position. */
+/** `damageWal()` zeroes the next whole sector of 512 bytes, which ends at most two sectors after the position. */
 const DAMAGE_REACH_BYTES = 1024;
 
 function walLostOn({ id }: PgNode): RegExp {
@@ -44,6 +44,7 @@ function walLostOn({ id }: PgNode): RegExp {
 /** Returns a WAL position that is followed by acknowledged commits, so that damage there would lose them. */
 async function positionBeforeRows({ ledger, before: { primary } }: FaultUnderLoad): Promise<number> {
   await primary.query("checkpoint");
+  // The counts are arbitrary: a few rows between the checkpoint and the position, and more after it.
   await ledger.untilAcknowledged(5);
   const lsn = await walEndOf(primary);
   await ledger.untilAcknowledged(30);
@@ -73,6 +74,7 @@ async function restartWithSlowStandbys(cluster: PgCluster, oldPrimary: PgNode): 
   await until(async () => await valueOn(oldPrimary, "select 1") === "1" || null, {
     what: "the old primary has recovered",
   });
+  // A finding is the code with which the cluster explains its state.
   await untilFinding(cluster, /^(recovery|primary_healthy)$/);
   for (const pid of startupPids) sendSignal(pid, "SIGCONT");
 }
@@ -181,6 +183,7 @@ testSteps("when an asynchronous primary loses commits that one standby has", ASY
     behind.restart();
 
     const { primary } = await cluster.untilWritable(epoch);
+    // The table was created before the damaged position, and its 1000 rows after it.
     assertEquals(await countSold(primary), "0");
   });
 
@@ -240,6 +243,7 @@ async function revertTo(snapshot: string, node: PgNode): Promise<void> {
   node.restart();
 }
 
+/** Both counts are arbitrary. The first rows are those that the reverted disk lacks. */
 const ROWS_AFTER_SNAPSHOT = 50;
 const ROWS_AFTER_REVERT = 10;
 

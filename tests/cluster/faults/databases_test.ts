@@ -16,7 +16,7 @@ import { CHANGE_TIMEOUT_MS, LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scena
 import { HEALTH } from "../../wording/patterns/health.ts";
 import { testSteps } from "../ordered_steps.ts";
 
-/** A database's OID names its directory. That of the database postgres is fixed. */
+/** A database's OID names its directory. That of `shop` is arbitrary, and that of `postgres` is fixed. */
 const SHOP_OID = 50000;
 const POSTGRES_OID = 5;
 
@@ -30,6 +30,7 @@ function untilHealth(cluster: PgCluster, pattern: RegExp, { spareNodes }: { spar
   }, { what: `health reports ${pattern}`, timeoutMs: CHANGE_TIMEOUT_MS });
 }
 
+/** A healthy cluster of three nodes can lose one. */
 function untilHealthy(cluster: PgCluster): Promise<void> {
   return untilHealth(cluster, HEALTH.healthy, { spareNodes: 1 });
 }

@@ -1,6 +1,6 @@
 /**
  * Tests the guard: a separate process that stops a primary's PostgreSQL when its pgraft process, the agent, has died
- * (R8 in docs/internals/rules.md).
+ * (rule R8 in docs/internals/rules.md).
  *
  * The cluster has three nodes. The steps of a test share its cluster, and run in order until one fails. An epoch is the
  * term of one primary: `untilWritable(epoch)` waits for the primary of a later one.
@@ -41,5 +41,6 @@ testSteps("when the primary cannot write its Raft log", { flags: LONG_TIMEOUT_FL
 
   await step("a standby takes over", () => cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS));
 
+  // The agent has exited, so only the guard is left to do that. stopped() waits until PostgreSQL has ended.
   await step("the guard stops its PostgreSQL", () => primary.stopped());
 });

@@ -1,6 +1,7 @@
 /**
- * Tests failure detection and failover while a system catalog is locked (R37 in docs/internals/rules.md). Such a lock
- * blocks new logins, including the agent's, on the primary and on every standby that replays it.
+ * Tests failure detection and failover while a system catalog is locked (rule R37 in docs/internals/rules.md: recovery
+ * needs no SQL). Such a lock blocks new logins, including the agent's, on the primary and on every standby that replays
+ * it.
  *
  * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
  * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. A witness is an extra
@@ -89,6 +90,7 @@ testStepsUnderLoad("a catalog that is locked for 30 s", {}, async (scenario, ste
     await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
 
     const newProcesses = primary.processes().length - processesBefore;
+    // The agent keeps only one waiting login. The bound is loose, to allow for unrelated processes.
     assert(newProcesses < 10, `${newProcesses} new processes`);
   });
 
@@ -131,6 +133,7 @@ testStepsUnderLoad("a lock that outlasts the failover timeout", ONE_SECOND_TIMEO
     await step(`causes no failover if it is on ${catalog}`, async () => {
       using session = await holdLock(primary, `lock table ${catalog}`);
 
+      // The lock is held for 2.5 times the timeout of 1 s.
       await session.query("select pg_sleep(2.5); commit");
 
       await assertNoFailover(scenario);
@@ -159,12 +162,14 @@ testStepsUnderLoad("a single failover replaces a primary that dies", {}, async (
       await reportDowntime(ledger, killedAtMs, `${statement} in ${database}`);
       primary.restart();
       const after = await cluster.settled();
+      // A second attempt at the failover would have used up another epoch.
       assertEquals(after.epoch, epoch + 1);
     });
   }
 });
 
-testUnderLoad("a failover fetches missing WAL from a standby whose catalog is locked (R16)", {}, async (scenario) => {
+// Rule R16: if only a node that may not be promoted has the newest WAL, another copies it from there first.
+testUnderLoad("a failover fetches missing WAL from a standby whose catalog is locked", {}, async (scenario) => {
   const { cluster, before: { primary, epoch } } = scenario;
   const [locked, candidate] = await bothStandbys(cluster);
   // The tag makes the other standby the only one that may be promoted.
@@ -202,8 +207,9 @@ for (const size of [1, 3]) {
   );
 }
 
+// Rule R6: with two database nodes and a witness, the primary commits alone while its standby is down.
 testUnderLoad(
-  "a commit that holds a catalog lock completes after the only standby dies (R6)",
+  "a commit that holds a catalog lock completes after the only standby dies",
   { size: 2, witness: true },
   async (scenario) => {
     const { cluster, before: { primary } } = scenario;

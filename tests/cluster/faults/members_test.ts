@@ -6,8 +6,8 @@
  * one primary: `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream.
  * A test under load has clients insert rows throughout (`ledger`), and fails if an acknowledged row is lost. `before`
  * is the primary and the epoch at its start. `runCtl()` runs `pgraft ctl` and expects success, while `tryCtl()` returns
- * any outcome. The steps of a test share its cluster, and run in order until one fails. Numbers such as R9 refer to
- * docs/internals/rules.md.
+ * any outcome. The steps of a test share its cluster, and run in order until one fails. The rules that comments cite
+ * are in docs/internals/rules.md.
  *
  * In the default synchronous mode, quorum, a primary that has no standby left commits alone. In mode strict it waits.
  *
@@ -71,13 +71,16 @@ async function leaveOneNodeUpToDate(
   return { upToDate, behind, epoch };
 }
 
-testStepsUnderLoad("the only up-to-date node (R34)", TWO_NODES_AND_WITNESS, async (scenario, step) => {
+// Rule R34, here and in the next two tests: a node that finds its directory empty never bootstraps a second cluster,
+// and can rejoin only as a new incarnation, whose earlier votes and acknowledgements no longer count.
+testStepsUnderLoad("the only up-to-date node", TWO_NODES_AND_WITNESS, async (scenario, step) => {
   const { cluster } = scenario;
   const { upToDate, behind, epoch } = await leaveOneNodeUpToDate(scenario);
   const rebootWithVolume = await bootWithout(upToDate, upToDate.agent.directory);
   behind.restart();
 
   await step("does not join as a new node while its whole volume is not mounted", async () => {
+    // Wait for either outcome: the wrong one, or the request to mount the volume.
     await untilLogged(upToDate, /Join accepted|mount it/);
 
     assertNotMatch(upToDate.agent.process().output(), /Join accepted/);
@@ -93,13 +96,14 @@ testStepsUnderLoad("the only up-to-date node (R34)", TWO_NODES_AND_WITNESS, asyn
 });
 
 testUnderLoad(
-  "the cluster waits for the only up-to-date node while its PostgreSQL volume is not mounted (R34)",
+  "the cluster waits for the only up-to-date node while its PostgreSQL volume is not mounted",
   TWO_NODES_AND_WITNESS,
   async (scenario) => {
     const { cluster } = scenario;
     const { upToDate, behind, epoch } = await leaveOneNodeUpToDate(scenario);
     const rebootWithVolume = await bootWithout(upToDate, upToDate.dataDir);
     behind.restart();
+    // Both nodes are back, so the cluster has the chance to wrongly promote the one that is behind.
     await untilStatusMessage(cluster, upToDate, /No valid data|has stopped/);
     await untilLogged(behind, /code=postgres_starting/);
 
@@ -113,7 +117,7 @@ testUnderLoad(
 
 for (const mode of ["quorum", "strict"]) {
   testUnderLoad(
-    `in mode ${mode}, a primary that has permanently lost its volume rejoins as a standby (R34)`,
+    `in mode ${mode}, a primary that has permanently lost its volume rejoins as a standby`,
     { ...TWO_NODES_AND_WITNESS, flags: { "cluster-synchronous-mode": mode } },
     async ({ cluster }) => {
       await runCtl(cluster, "switchover 2 --yes");
@@ -122,6 +126,7 @@ for (const mode of ["quorum", "strict"]) {
       await bootWithout(oldPrimary, oldPrimary.agent.directory);
 
       const { primary } = await cluster.untilWritable(epoch);
+      // Node 1 is the only other database node.
       assertEquals(primary.id, 1);
       await cluster.settled();
     },
@@ -144,8 +149,9 @@ async function whileWitnessStutters(cluster: PgCluster, run: () => Promise<void>
   }
 }
 
+// Rule R6: in mode strict, commits keep waiting for the only standby even while it is down.
 testUnderLoad(
-  "in mode strict, a standby that returns with an empty directory remains a synchronous standby (R6)",
+  "in mode strict, a standby that returns with an empty directory remains a synchronous standby",
   { ...TWO_NODES_AND_WITNESS, flags: STRICT_MODE_FLAGS },
   async ({ cluster }) => {
     const { primary } = await makePrimary(cluster, cluster.node(1));
@@ -196,6 +202,7 @@ testStepsUnderLoad("a rejected node removal changes nothing", { flags: LONG_TIME
     what: "the leader notices the dead standby",
   });
   const removals = [
+    // Of the two nodes that would remain, one is dead.
     { name: "if it would cost the quorum", id: healthy.id },
     { name: "if the node does not exist", id: 9 },
   ];

@@ -6,7 +6,7 @@
  * one primary: `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream.
  * Every restart of a primary's PostgreSQL begins a new epoch. A test under load has clients insert rows throughout, and
  * fails if an acknowledged row is lost. `runCtl()` runs `pgraft ctl` and expects success. The steps of a test share its
- * cluster, and run in order until one fails. Numbers such as R9 refer to docs/internals/rules.md.
+ * cluster, and run in order until one fails. The rules and traps that comments cite are in docs/internals/rules.md.
  *
  * @module
  */
@@ -70,10 +70,12 @@ testStepsUnderLoad("the cluster recovers from a SIGTERM", {}, async ({ cluster, 
   });
 });
 
+// Rule R13: a node's position is the end of the WAL on its disk, and it replays all of that before it is promoted.
 testUnderLoad(
-  "a recovery target from ALTER SYSTEM does not end crash recovery early (R13)",
+  "a recovery target from ALTER SYSTEM does not end crash recovery early",
   { size: 1 },
   async ({ cluster, before: { primary, epoch } }) => {
+    // This target precedes every commit, so a recovery that obeyed it would lose the clients' rows.
     await primary.query("alter system set recovery_target_time = '2001-01-01'");
     await primary.query("create table later ()");
 
@@ -83,9 +85,11 @@ testUnderLoad(
   },
 );
 
-Deno.test("a lone primary that is stopped by hand keeps its unlogged tables (R42)", () =>
+// Rule R42: after a clean shutdown, a primary starts without recovery, which would empty its unlogged tables.
+Deno.test("a lone primary that is stopped by hand keeps its unlogged tables", () =>
   withPgCluster({ size: 1 }, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
+    // A select without columns yields one row.
     await primary.query("create unlogged table kept as select");
 
     await pgCtl(primary, "stop", "--no-wait");
@@ -94,7 +98,8 @@ Deno.test("a lone primary that is stopped by hand keeps its unlogged tables (R42
     assertEquals(await queryValue(primary, "select count(*) from kept"), "1");
   }));
 
-Deno.test("a server that is restarted with pg_ctl rejects client connections (R25)", () =>
+// Rule R25: any start outside pgraft gives a standby that rejects clients, so that there is never a second primary.
+Deno.test("a server that is restarted with pg_ctl rejects client connections", () =>
   withPgCluster({ size: 1 }, async (cluster) => {
     const { primary } = await cluster.settled();
 
@@ -114,6 +119,7 @@ Deno.test("a shell in the data directory does not hold up a restart", () =>
     const options = { args: ["-f", "/dev/null"], cwd: primary.dataDir, ...nodeAccount() };
     await using _shell = new Deno.Command("tail", options).spawn();
 
+    // The command would time out if the agent waited for that process to exit.
     await runCtl(cluster, "node restart 1 --in-place --yes --timeout 30");
   }));
 
@@ -142,7 +148,8 @@ testSteps("while a new node waits for a free replication slot", { size: 1 }, asy
   });
 });
 
-Deno.test("limits from ALTER SYSTEM are overridden after a crash (T30)", () =>
+// Trap T30: a hot standby needs limits such as max_connections at least as high as those that its WAL records.
+Deno.test("limits from ALTER SYSTEM are overridden after a crash", () =>
   withPgCluster({ size: 1, parameters: { wal_level: "logical" } }, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
     // With a logical slot, PostgreSQL can recover only as a hot standby, which enforces these limits.
@@ -205,7 +212,8 @@ async function moveDataBehindSymlink(node: PgNode): Promise<void> {
   agent.process().signal("SIGCONT");
 }
 
-testSteps("a data directory that is moved behind a symlink (R23)", { size: 1 }, async (cluster, step) => {
+// Rule R23: the agent recognizes the processes of PostgreSQL by their working directory, the data directory.
+testSteps("a data directory that is moved behind a symlink", { size: 1 }, async (cluster, step) => {
   const { primary, epoch } = await cluster.settled();
 
   await step("is reported by the running agent", async () => {
@@ -288,7 +296,8 @@ function startConsumer({ agent, port }: PgNode): AsyncDisposable & { freeze(): v
   };
 }
 
-Deno.test("a logical consumer that confirms nothing does not turn a restart into a crash (R42)", () =>
+// Rule R42: after a clean shutdown, a primary starts without recovery.
+Deno.test("a logical consumer that confirms nothing does not turn a restart into a crash", () =>
   withPgCluster({ size: 1, parameters: { wal_level: "logical" } }, async (cluster) => {
     const { primary } = await cluster.settled();
     // The walsender would otherwise give up on a silent consumer by itself.

@@ -9,7 +9,7 @@
  * (`ledger`), and fails if an acknowledged row is lost. `before` is the primary and the epoch at its start.
  * `reportDowntime()` waits for writes to resume, and prints the delay. `runCtl()` runs `pgraft ctl` and expects
  * success, while `tryCtl()` returns any outcome. The steps of a test share its cluster, and run in order until one
- * fails. Numbers such as R9 refer to docs/internals/rules.md.
+ * fails. The rules that comments cite are in docs/internals/rules.md.
  *
  * @module
  */
@@ -61,7 +61,8 @@ async function reasonOfLastFailover(cluster: PgCluster): Promise<unknown> {
   return latest?.reason;
 }
 
-testWithProxies("a primary that its standbys cannot reach is replaced (R40)", async (scenario, proxies) => {
+// Rule R40: a primary is replaced if too few standbys have reached it for `failover_timeout`, because commits hang.
+testWithProxies("a primary that its standbys cannot reach is replaced", async (scenario, proxies) => {
   const { cluster, ledger, before } = scenario;
 
   const cutAtMs = performance.now();
@@ -74,11 +75,13 @@ testWithProxies("a primary that its standbys cannot reach is replaced (R40)", as
   await cluster.settled();
 });
 
-testWithProxies("a primary whose streams keep stalling is replaced (R40)", async (scenario, proxies) => {
+// Rule R40: a standby that gets no new WAL, even after it reconnects, counts as one that cannot reach the primary.
+testWithProxies("a primary whose streams keep stalling is replaced", async (scenario, proxies) => {
   const { cluster, ledger, before } = scenario;
   await before.primary.query("select pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))");
 
-  // Each new stream starts before this message of 1 MB, and stalls in the middle of it.
+  // The proxy lets 64 kB through for each connection. Each new stream starts before this message of 1 MB, and so
+  // stalls in the middle of it.
   const limitedAtMs = performance.now();
   proxies.limit(before.primary, 64 * KB);
 
@@ -88,7 +91,8 @@ testWithProxies("a primary whose streams keep stalling is replaced (R40)", async
   proxies.limit(before.primary, Infinity);
 });
 
-Deno.test("a primary that is cut off from its only standby (R6)", async (t) => {
+// Rule R6: with two database nodes and a witness, the primary commits alone while it has no standby.
+Deno.test("a primary that is cut off from its only standby", async (t) => {
   const step = orderedSteps(t);
   await using proxies = new PortProxies();
   await withPgCluster({ size: 2, witness: true, advertise: proxies.advertise }, async (cluster) => {
@@ -114,7 +118,8 @@ Deno.test("a primary that is cut off from its only standby (R6)", async (t) => {
   });
 });
 
-testWithProxies("with failover paused and the primary's port cut (R32)", async ({ cluster, before }, proxies, step) => {
+// Rule R32: a requested change of primary follows the same steps as an automatic one.
+testWithProxies("with failover paused and the primary's port cut", async ({ cluster, before }, proxies, step) => {
   await runCtl(cluster, "failover pause");
   const [, target] = await bothStandbys(cluster);
   proxies.cut(before.primary);
@@ -135,7 +140,8 @@ testWithProxies("with failover paused and the primary's port cut (R32)", async (
   await runCtl(cluster, "failover resume");
 });
 
-testStepsUnderLoad("a failover to a node in maintenance (R32)", {}, async ({ cluster, before }, step) => {
+// Rule R32: a named target that cannot be promoted is refused before anything stops.
+testStepsUnderLoad("a failover to a node in maintenance", {}, async ({ cluster, before }, step) => {
   const [target] = await bothStandbys(cluster);
   await runCtl(cluster, `maintenance ${target.id} on`);
 
@@ -156,12 +162,14 @@ testStepsUnderLoad("a failover to a node in maintenance (R32)", {}, async ({ clu
   await step("leaves the primary running", async () => assertEquals(await cluster.settled(), before));
 });
 
+// Rule R32: a named target that lacks WAL copies it from the node that has the most.
 testUnderLoad(
-  "a lagging failover target first fetches the missing WAL from another standby (R32)",
+  "a lagging failover target first fetches the missing WAL from another standby",
   {},
   async ({ cluster, ledger, before }) => {
     const [, target] = await bothStandbys(cluster);
     await runCtl(cluster, "failover pause");
+    // With its walsender frozen, the target receives no more WAL.
     await freezeProcessByTitle(before.primary, new RegExp(`walsender ${roleName(target.id)} `));
     const rowsThatTargetLacks = 20;
     await ledger.untilAcknowledged(rowsThatTargetLacks);
@@ -322,6 +330,7 @@ for (const { name, stopPrimary } of OUTAGES) {
     const { primary: taken, epoch } = await cluster.settled();
     await taken.query("create table kept as select 1");
     for (const standby of await bothStandbys(cluster)) await standby.kill();
+    // No standby gets this commit, which gives the primary the most WAL.
     await taken.query("set synchronous_commit = local; create table unconfirmed ()");
     await stopPrimary(taken);
 
@@ -389,7 +398,8 @@ testWithProxies("a streaming standby that other nodes cannot reach", async ({ cl
 });
 
 // A standby streams the first segment of a new timeline from its beginning, and reads that file in place of the old
-// timeline's. If the new primary dies halfway, the partial file hides WAL that the standby has (T46).
+// timeline's. If the new primary dies halfway, the partial file hides WAL that the standby has. This is
+// trap T46 in docs/internals/rules.md.
 
 /** How far into its segment the next timeline forks. */
 const FORK_BYTES = 512 * KB;
@@ -419,12 +429,12 @@ const FATES_OF_OTHERS = [{ name: "keep running", othersCrash: false }, { name: "
 
 for (const { name, othersCrash } of FATES_OF_OTHERS) {
   testWithProxies(
-    `one failover replaces a new primary that dies while sending its first segment, if the others ${name} (T46)`,
+    `one failover replaces a new primary that dies while sending its first segment, if the others ${name}`,
     async ({ cluster, before }, proxies) => {
       const [target, standby] = await bothStandbys(cluster);
       const others = [before.primary, standby];
       const firstSegment = await prepareFork(cluster, before.primary);
-      // The others get the old timeline's segment once more, and then half of the new one's.
+      // The others get the old timeline's segment once more (1), and then half of the new one's (0.5).
       proxies.limit(target, 1.5 * FORK_BYTES);
       const switchover = tryCtl(cluster, `switchover ${target.id} --yes`);
       const switchoverEpoch = before.epoch + 1;

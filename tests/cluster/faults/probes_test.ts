@@ -7,8 +7,11 @@
  * `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream. A test under
  * load has clients insert rows throughout (`ledger`), and fails if an acknowledged row is lost. `before` is the primary
  * and the epoch at its start. `runCtl()` runs `pgraft ctl` and expects success, while `tryCtl()` returns any outcome.
- * The steps of a test share its cluster, and run in order until one fails. Numbers such as R9 refer to
- * docs/internals/rules.md.
+ * The steps of a test share its cluster, and run in order until one fails.
+ *
+ * Most tests are about rule R9 in docs/internals/rules.md: a primary is replaced when its agent's test writes hang or
+ * fail with system errors for `failover_timeout`, but only by a standby that passes the same checks. Comments cite the
+ * other rules.
  *
  * @module
  */
@@ -104,7 +107,7 @@ async function withPrimaryDataDisk(run: (cluster: PgCluster, disk: string) => Pr
 }
 
 testWithMounts(
-  "a primary is replaced when only its data disk hangs (R9)",
+  "a primary is replaced when only its data disk hangs",
   () =>
     withPrimaryDataDisk((cluster, disk) =>
       underLoad(cluster, async ({ before }) => {
@@ -116,7 +119,7 @@ testWithMounts(
 );
 
 testWithMounts(
-  "a primary is replaced when only its data disk becomes read-only (R9)",
+  "a primary is replaced when only its data disk becomes read-only",
   () =>
     withPrimaryDataDisk(async (cluster, disk) => {
       const { primary, epoch } = await cluster.settled();
@@ -129,7 +132,8 @@ testWithMounts(
     }),
 );
 
-testWithMounts("a primary whose WAL disk hangs is replaced, although its only standby lags (R6)", async () => {
+// Rule R6: while the primary's own writes hang, its only standby stays synchronous, so that it can take over.
+testWithMounts("a primary whose WAL disk hangs is replaced, although its only standby lags", async () => {
   await using disk = await mountExt4();
   const options = { size: 2, witness: true, ...onNode1({ "postgresql-wal-dir": disk.path }) };
   await withPgCluster(options, async (cluster) => {
@@ -144,11 +148,12 @@ testWithMounts("a primary whose WAL disk hangs is replaced, although its only st
     await assertFailoverWhileFrozen(cluster, epoch, disk.path);
 
     const after = await cluster.untilWritable(epoch);
+    // Node 2 is the only standby.
     assertEquals(after.primary.id, 2);
   });
 });
 
-testWithMounts("a primary whose tablespace hangs is replaced (R9)", async () => {
+testWithMounts("a primary whose tablespace hangs is replaced", async () => {
   await using disk = await mountExt4();
   await withPgCluster({}, (cluster) =>
     underLoad(cluster, async ({ before }) => {
@@ -180,16 +185,18 @@ async function limitProcesses(node: PgNode, limit: number): Promise<void> {
   await runTool(["env", ...asOwner, "prlimit", `--pid=${pid}`, `--nproc=${limit}:`]);
 }
 
+/** The user already has more than one process, so every fork fails. */
 function forbidForks(node: PgNode): Promise<void> {
   return limitProcesses(node, 1);
 }
 
+/** The limit is arbitrary, and far above what the servers need. */
 function allowForks(node: PgNode): Promise<void> {
   return limitProcesses(node, 4000);
 }
 
 testUnderLoad(
-  "a primary that fails every login with a system error is replaced by a healthy standby (R9)",
+  "a primary that fails every login with a system error is replaced by a healthy standby",
   POSIX_MEMORY,
   async ({ cluster, before }) => {
     await removePosixMemory(before.primary);
@@ -200,7 +207,7 @@ testUnderLoad(
   },
 );
 
-testSteps("when no postmaster can fork (R9)", {}, async (cluster, step) => {
+testSteps("when no postmaster can fork", {}, async (cluster, step) => {
   const before = await cluster.settled();
   const [standby] = await bothStandbys(cluster);
   using session = await before.primary.connect();
@@ -235,7 +242,7 @@ testSteps("when no postmaster can fork (R9)", {}, async (cluster, step) => {
   });
 });
 
-testStepsUnderLoad("a postmaster that cannot fork (R9)", {}, async ({ cluster, ledger, before }, step) => {
+testStepsUnderLoad("a postmaster that cannot fork", {}, async ({ cluster, ledger, before }, step) => {
   await step("is reported on a standby", async () => {
     const [standby] = await bothStandbys(cluster);
 
@@ -259,6 +266,7 @@ testStepsUnderLoad("a postmaster that cannot fork (R9)", {}, async ({ cluster, l
 async function removeAllPosixMemory(cluster: PgCluster): Promise<void> {
   const standbys = await bothStandbys(cluster);
   for (const node of cluster.nodes) await removePosixMemory(node);
+  // 58P01 is the SQLSTATE undefined_file.
   for (const standby of standbys) await untilStatusMessage(cluster, standby, /58P01/);
 }
 
@@ -268,7 +276,7 @@ async function assertRecoversInOneFailover(cluster: PgCluster, epoch: number): P
   assertEquals((await cluster.untilWritable()).epoch, epoch + 1);
 }
 
-Deno.test("standbys without their shared memory recover, to replace a primary that lacks it too (R9)", () =>
+Deno.test("standbys without their shared memory recover, to replace a primary that lacks it too", () =>
   withPgCluster(POSIX_MEMORY, async (cluster) => {
     const { epoch } = await cluster.settled();
 
@@ -277,7 +285,7 @@ Deno.test("standbys without their shared memory recover, to replace a primary th
     await assertRecoversInOneFailover(cluster, epoch);
   }));
 
-Deno.test("standbys without their shared memory recover, to replace a dead primary (R9)", () =>
+Deno.test("standbys without their shared memory recover, to replace a dead primary", () =>
   withPgCluster(POSIX_MEMORY, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
     await removeAllPosixMemory(cluster);
@@ -290,7 +298,8 @@ Deno.test("standbys without their shared memory recover, to replace a dead prima
 /** No automatic failover comes before the test's own command. */
 const SLOW_FAILOVER_FLAGS = { "cluster-failover-timeout": "5min" };
 
-Deno.test("a switchover succeeds although the primary fails every login (R32)", () =>
+// Rule R32: a switchover leaves out its checkpoint if a system error keeps the agent from asking for one.
+Deno.test("a switchover succeeds although the primary fails every login", () =>
   withPgCluster({ ...POSIX_MEMORY, flags: SLOW_FAILOVER_FLAGS }, async (cluster) => {
     const before = await cluster.settled();
     await removePosixMemory(before.primary);
@@ -344,7 +353,7 @@ const KEEP_TERMINATING_SESSIONS = `do $$ begin
   end loop;
 end $$`;
 
-Deno.test("repeatedly terminating the agent's sessions causes no failover (R9)", () =>
+Deno.test("repeatedly terminating the agent's sessions causes no failover", () =>
   withPgCluster({}, async (cluster) => {
     const before = await cluster.settled();
 
@@ -353,7 +362,8 @@ Deno.test("repeatedly terminating the agent's sessions causes no failover (R9)",
     assertEquals(await cluster.settled(), before);
   }));
 
-testUnderLoad("a primary whose walsenders hang is replaced (R40)", {}, async ({ cluster, before }) => {
+// Rule R40: a primary is replaced if too few standbys have reached it for `failover_timeout`.
+testUnderLoad("a primary whose walsenders hang is replaced", {}, async ({ cluster, before }) => {
   const { rows: walsenders } = await before.primary.query("select pid from pg_stat_replication");
 
   for (const [pid] of walsenders) sendSignal(Number(pid), "SIGSTOP");
@@ -391,7 +401,8 @@ async function untilInvalidWalLogged(standby: PgNode): Promise<void> {
   }, { what: "the standby has invalid WAL" });
 }
 
-testUnderLoad("a standby resumes streaming after it has received invalid WAL (R41)", {}, async (scenario) => {
+// Rule R41: PostgreSQL never asks for such WAL again, so the agent restarts the standby.
+testUnderLoad("a standby resumes streaming after it has received invalid WAL", {}, async (scenario) => {
   const { cluster, ledger, before: { primary, epoch } } = scenario;
   const [standby] = await bothStandbys(cluster);
   const someRows = 10;

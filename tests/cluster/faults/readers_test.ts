@@ -1,6 +1,7 @@
 /**
- * Tests readers: queries on standbys that block WAL replay through a recovery conflict (R40 in
- * docs/internals/rules.md). A standby whose replay is blocked cannot reconnect after its stream breaks.
+ * Tests readers: queries on standbys that block WAL replay through a recovery conflict (rule R40 in
+ * docs/internals/rules.md: a reader is terminated only if commits would otherwise wait). A standby whose replay is
+ * blocked cannot reconnect after its stream breaks.
  *
  * Each cluster has three nodes. An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary of a
  * later one, and `settled()` until all standbys stream. A test under load has clients insert rows throughout
@@ -80,6 +81,7 @@ async function failOverWithBlockedStandbys(
   const killedAtMs = await primary.kill();
 
   const after = await cluster.untilWritable(epoch);
+  // A second attempt at the failover would have used up another epoch.
   assertEquals(after.epoch, epoch + 1);
   await reportDowntime(ledger, killedAtMs, `failover, ${blocked} blocked by ${conflict.name}`);
   primary.restart();
@@ -112,6 +114,7 @@ testStepsUnderLoad("with a blocking reader on each standby", UNLIMITED_STANDBY_D
     );
 
     await untilStatusMessage(cluster, first, /Queries on this standby are blocking WAL replay/);
+    // The count is arbitrary. Each standby must still have its one reader afterwards.
     await ledger.untilAcknowledged(20);
     assertEquals(await countReaders(first), "1");
     assertEquals(await countReaders(second), "1");
@@ -121,6 +124,7 @@ testStepsUnderLoad("with a blocking reader on each standby", UNLIMITED_STANDBY_D
     const brokenAtMs = performance.now();
     await primary.query("select pg_terminate_backend(pid) from pg_stat_replication");
 
+    // This fails unless commits are acknowledged again.
     await reportDowntime(ledger, brokenAtMs, "both streams broken, both replays blocked");
   });
 

@@ -6,7 +6,7 @@
  * of a later one, and `settled()` until all standbys stream. A test under load has clients insert rows throughout
  * (`ledger`), and fails if an acknowledged row is lost. `before` is the primary and the epoch at its start. `runCtl()`
  * runs `pgraft ctl` and expects success, while `tryCtl()` returns any outcome. The steps of a test share its cluster,
- * and run in order until one fails. Numbers such as R9 refer to docs/internals/rules.md.
+ * and run in order until one fails. The rules that comments cite are in docs/internals/rules.md.
  *
  * @module
  */
@@ -70,7 +70,8 @@ for (const { name, stop, unloggedRowsAfter } of OUTAGES) {
   });
 }
 
-Deno.test("without a Raft leader, PostgreSQL starts as a standby that rejects clients (R15)", () =>
+// Rule R15: after its start, an agent confirms the cluster state with the Raft leader before it acts on it.
+Deno.test("without a Raft leader, PostgreSQL starts as a standby that rejects clients", () =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
     await Promise.all(cluster.nodes.map((node) => node.kill()));
@@ -120,8 +121,9 @@ testSteps("on a node that has lost the quorum", {}, async (cluster, step) => {
   });
 });
 
-// By default, a subscription confirms rows to its publisher before a standby has them, so a failover can lose them.
-testSteps("with a subscription that would lose rows in a failover (T40)", {}, async (cluster, step) => {
+// Trap T40: by default, a subscription confirms rows to its publisher before a standby has them, so a failover can
+// lose them.
+testSteps("with a subscription that would lose rows in a failover", {}, async (cluster, step) => {
   const { primary } = await cluster.settled();
   // No publisher listens on port 1.
   await primary.query(

@@ -80,6 +80,7 @@ testSteps("a standby that is connected but not working", {}, async (cluster, ste
     await step("reports a stalled WAL receiver", () => untilStatusMessage(cluster, standby, STALLED));
 
     await step("makes a restart of the other standby unsafe while stalled", async () => {
+      // This endpoint says whether a node can be restarted now, and returns 409 if not.
       const { status } = await httpGet(primary, `/v1/restart?node=${other.id}`);
 
       assertEquals(status, 409);
@@ -121,6 +122,7 @@ testSteps("a standby that is connected but not working", {}, async (cluster, ste
     assertEquals(JSON.parse(nodeInfo.text).data.is_healthy, false);
   });
 
+  // The previous step has closed the session with the open subtransactions.
   await step("is ready again after a checkpoint without that transaction", async () => {
     await primary.query("checkpoint");
 
@@ -138,6 +140,7 @@ testSteps("a standby that is connected but not working", {}, async (cluster, ste
 
   await step("omits its lag metric while the primary's agent is unreachable", async () => {
     const readLag = (): Promise<string | undefined> => readMetric(standby, "pgraft_postgresql_lag_bytes");
+    // Otherwise the frozen agent would cause a failover.
     await runCtl(cluster, "failover pause");
     assertNotEquals(await readLag(), undefined);
 

@@ -9,8 +9,8 @@
  * (`ledger`), and fails if an acknowledged row is lost. `before` is the primary and the epoch at its start.
  * `reportDowntime()` waits for writes to resume, and prints the delay. `runCtl()` runs `pgraft ctl` and expects
  * success, while `tryCtl()` returns any outcome. `untilFinding()` waits until the cluster explains its state with a
- * given code. The steps of a test share its cluster, and run in order until one fails. Numbers such as R9 refer to
- * docs/internals/rules.md.
+ * given code. The steps of a test share its cluster, and run in order until one fails. The rules that comments cite are
+ * in docs/internals/rules.md.
  *
  * @module
  */
@@ -35,9 +35,11 @@ import { testSteps, testStepsUnderLoad } from "../ordered_steps.ts";
 const CONNECTIONS_HANG = /not responded to new connections/;
 
 const SHORT_TIMEOUT_FLAGS = { "cluster-failover-timeout": "1s" };
+/** Three times that timeout. */
+const BEYOND_SHORT_TIMEOUT_MS = 3000;
+/** These lie on either side of the default of 10 s. */
 const WITHIN_DEFAULT_TIMEOUT_MS = 5000;
 const BEYOND_DEFAULT_TIMEOUT_MS = 12_000;
-const BEYOND_SHORT_TIMEOUT_MS = 3000;
 
 function sleep(ms: number): Promise<void> {
   return pause(systemClock(), ms);
@@ -54,7 +56,8 @@ async function assertNoFailover(cluster: PgCluster, before: PrimaryEpoch): Promi
   assertEquals(await cluster.settled(), before);
 }
 
-testStepsUnderLoad("a frozen primary (R39)", {}, async ({ cluster, ledger, before }, step) => {
+// Rule R39: a primary that is slow but alive gets `failover_timeout`, because a failover ends every session.
+testStepsUnderLoad("a frozen primary", {}, async ({ cluster, ledger, before }, step) => {
   using session = await before.primary.connect();
 
   await step("keeps its sessions if it resumes within the timeout", async () => {
@@ -76,8 +79,9 @@ testStepsUnderLoad("a frozen primary (R39)", {}, async ({ cluster, ledger, befor
   });
 });
 
+// Rule R39: a slow primary is never stopped if no other node can take over, here and in the next test.
 testUnderLoad(
-  "the frozen primary of a single node is not stopped (R39)",
+  "the frozen primary of a single node is not stopped",
   { size: 1, flags: SHORT_TIMEOUT_FLAGS },
   async ({ cluster, before }) => {
     using session = await before.primary.connect();
@@ -93,7 +97,7 @@ testUnderLoad(
 );
 
 testUnderLoad(
-  "a frozen primary is not stopped while failover is paused (R39)",
+  "a frozen primary is not stopped while failover is paused",
   { flags: SHORT_TIMEOUT_FLAGS },
   async ({ cluster, before }) => {
     await runCtl(cluster, "failover pause");
@@ -110,8 +114,9 @@ testUnderLoad(
 );
 
 for (const size of [1, 3]) {
+  // Rule R33: a pause stops automatic failovers, but a primary that crashes still restarts where it is.
   testUnderLoad(
-    `the crashed primary of a ${size}-node cluster restarts in place while failover stays paused (R33)`,
+    `the crashed primary of a ${size}-node cluster restarts in place while failover stays paused`,
     { size },
     async ({ cluster, ledger, before }) => {
       await runCtl(cluster, "failover pause");
@@ -129,7 +134,8 @@ for (const size of [1, 3]) {
   );
 }
 
-testStepsUnderLoad("a primary that is shut down by hand (R33)", {}, async ({ cluster, before }, step) => {
+// Rule R33: a pause lets an operator work on the primary.
+testStepsUnderLoad("a primary that is shut down by hand", {}, async ({ cluster, before }, step) => {
   await step("stays down while failover is paused", async () => {
     await runCtl(cluster, "failover pause");
 
@@ -149,7 +155,8 @@ testStepsUnderLoad("a primary that is shut down by hand (R33)", {}, async ({ clu
   });
 });
 
-testSteps("while failover is paused (R33)", {}, async (cluster, step) => {
+// Rule R33: a pause stops automatic decisions.
+testSteps("while failover is paused", {}, async (cluster, step) => {
   const { primary, epoch } = await cluster.settled();
   const [standby] = await bothStandbys(cluster);
   await runCtl(cluster, "failover pause");
@@ -179,20 +186,23 @@ testSteps("while failover is paused (R33)", {}, async (cluster, step) => {
   });
 });
 
-testUnderLoad("a single node's PostgreSQL outlives its agent (R8, R39)", { size: 1 }, async (scenario) => {
+// Rules R8, R39: a watchdog stops a primary whose agent has died, but not if no other node could take over.
+testUnderLoad("a single node's PostgreSQL outlives its agent", { size: 1 }, async (scenario) => {
   const { cluster, ledger, before } = scenario;
   using session = await before.primary.connect();
 
   await before.primary.killAgent();
   await sleep(BEYOND_DEFAULT_TIMEOUT_MS);
 
+  // A few rows show that PostgreSQL still commits.
   await ledger.untilAcknowledged(3);
   before.primary.restart();
   await assertNoFailover(cluster, before);
   await session.query("select 1");
 });
 
-Deno.test("an idle primary is not replaced while its agent briefly hangs (R7)", () =>
+// Rule R7: silence counts as a failure only after `failover_timeout`.
+Deno.test("an idle primary is not replaced while its agent briefly hangs", () =>
   withPgCluster({}, async (cluster) => {
     const before = await cluster.settled();
     // The Raft leader decides on failovers, so it must keep running.
@@ -206,8 +216,9 @@ Deno.test("an idle primary is not replaced while its agent briefly hangs (R7)", 
     await assertNoFailover(cluster, before);
   }));
 
+// Rule R6: with two database nodes and a witness, commits stop waiting for a standby that has failed.
 testUnderLoad(
-  "the primary commits alone while its only standby is frozen (R6)",
+  "the primary commits alone while its only standby is frozen",
   { size: 2, witness: true },
   async ({ cluster, ledger, before }) => {
     const standby = present((await cluster.standbys())[0], "a standby");
@@ -217,6 +228,7 @@ testUnderLoad(
 
     await reportDowntime(ledger, frozenAtMs, "two database nodes, the standby frozen");
     const { sync } = await cluster.view();
+    // Degraded means that commits wait for no standby.
     assert(sync?.degraded);
     standby.thaw();
     await assertNoFailover(cluster, before);
@@ -240,7 +252,8 @@ async function untilRestartedWhileReporting(cluster: PgCluster, node: PgNode, pi
   assert(!statusMessages.has(AGENT_UNREACHABLE_TEXT), "Its agent stopped reporting");
 }
 
-testSteps("a standby with a frozen postmaster (R9)", {}, async (cluster, step) => {
+// Rule R9: open sessions outlive a frozen postmaster, so the agent also checks that new connections work.
+testSteps("a standby with a frozen postmaster", {}, async (cluster, step) => {
   const before = await cluster.settled();
   const [frozen, other] = await bothStandbys(cluster);
   const pid = freezePostmaster(frozen);
@@ -276,7 +289,8 @@ testSteps("a standby with a frozen postmaster (R9)", {}, async (cluster, step) =
   });
 });
 
-Deno.test("an agent whose postmaster is frozen keeps reporting during a switchover (R9, R37)", () =>
+// Rules R9, R37: an agent notices a frozen postmaster, and keeps sending its reports while it waits for PostgreSQL.
+Deno.test("an agent whose postmaster is frozen keeps reporting during a switchover", () =>
   withPgCluster({}, async (cluster) => {
     await cluster.settled();
     const [frozen, other] = await bothStandbys(cluster);
@@ -291,7 +305,8 @@ Deno.test("an agent whose postmaster is frozen keeps reporting during a switchov
     assertEquals(primary, other);
   }));
 
-Deno.test("an agent whose postmaster is frozen keeps reporting during a reload (R37)", () =>
+// Rule R37: an agent keeps sending its reports while it waits for PostgreSQL.
+Deno.test("an agent whose postmaster is frozen keeps reporting during a reload", () =>
   withPgCluster({ flags: SHORT_TIMEOUT_FLAGS }, async (cluster) => {
     await cluster.settled();
     const [frozen] = await bothStandbys(cluster);

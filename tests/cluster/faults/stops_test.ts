@@ -4,8 +4,10 @@
  *
  * A node is PostgreSQL plus the pgraft process that manages it, its agent. An epoch is the term of one primary:
  * `untilWritable(epoch)` waits for the primary of a later one. `runCtl()` runs `pgraft ctl` and expects success, while
- * `tryCtl()` returns any outcome. `LONG_TIMEOUT_FLAGS` keeps a busy machine from causing a failover. Numbers such as R9
- * refer to docs/internals/rules.md.
+ * `tryCtl()` returns any outcome. `LONG_TIMEOUT_FLAGS` keeps a busy machine from causing a failover.
+ *
+ * Rule R30 in docs/internals/rules.md: an asynchronous primary acknowledges commits alone, so only its own agent can
+ * tell whether a standby has them all.
  *
  * @module
  */
@@ -89,7 +91,7 @@ async function untilDisconnected(standby: PgNode): Promise<void> {
   });
 }
 
-Deno.test("an asynchronous standby takes over from a primary that is slow to shut down (R30)", () =>
+Deno.test("an asynchronous standby takes over from a primary that is slow to shut down", () =>
   withPgCluster(ASYNCHRONOUS_CLUSTER, async (cluster) => {
     const { primary, epoch } = await untilStreaming(cluster);
     const runPgraft = await localCommandOf(primary.agent);
@@ -104,12 +106,13 @@ Deno.test("an asynchronous standby takes over from a primary that is slow to shu
     assertEquals(after.primary, standby);
   }));
 
-Deno.test("an asynchronous primary that has lost its disk is replaced by a forced failover (R30)", () =>
+Deno.test("an asynchronous primary that has lost its disk is replaced by a forced failover", () =>
   withPgCluster(ASYNCHRONOUS_CLUSTER, async (cluster) => {
     const { primary, epoch } = await untilStreaming(cluster);
     // Without pg_control, the agent cannot tell where its WAL ends.
     await Deno.remove(join(primary.dataDir, "global/pg_control"));
     primary.killPostmaster();
+    // With this code, the cluster explains why it does not fail over by itself.
     await untilFinding(cluster, /^commits_may_be_missing$/);
 
     await runCtl(cluster, "failover --allow-data-loss --yes");

@@ -6,7 +6,7 @@
  * one primary: `untilWritable(epoch)` waits for the primary of a later one, and `settled()` until all standbys stream.
  * Each attempt at a failover uses up one epoch. Every test has clients insert rows throughout, and fails if an
  * acknowledged row is lost. `before` is the primary and the epoch at its start. The steps of a test share its cluster,
- * and run in order until one fails. Numbers such as R9 refer to docs/internals/rules.md.
+ * and run in order until one fails. The rules that comments cite are in docs/internals/rules.md.
  *
  * @module
  */
@@ -34,8 +34,9 @@ async function blockNextPromotion(cluster: PgCluster, { dataDir }: PgNode): Prom
   return () => Deno.readFile(fifo);
 }
 
+// Rule R19: the agent recognizes a promotion as its own, however long it lasts.
 testUnderLoad(
-  "a promotion that outlasts its timeout is not aborted (R19)",
+  "a promotion that outlasts its timeout is not aborted",
   { size: 1, parameters: ARCHIVING },
   async ({ cluster, before: { primary, epoch } }) => {
     const releasePromotion = await blockNextPromotion(cluster, primary);
@@ -93,7 +94,8 @@ async function takeAllConnectionSlots(node: PgNode, sessions: DisposableStack): 
   await connectUntilRejected(node, sessions);
 }
 
-testStepsUnderLoad("standbys with no free connection slot (R37)", {}, async ({ cluster, before }, step) => {
+// Rule R37: a failover works by files and signals, and needs no SQL session.
+testStepsUnderLoad("standbys with no free connection slot", {}, async ({ cluster, before }, step) => {
   using sessions = new DisposableStack();
   for (const standby of await bothStandbys(cluster)) await takeAllConnectionSlots(standby, sessions);
 
@@ -120,12 +122,14 @@ async function untilChosenTwice(cluster: PgCluster, { id }: PgNode): Promise<voi
   }, { what: "the only standby with all commits has won twice" });
 }
 
+// Rule R49: a node that fails to become the primary is replaced while another may do better.
 testUnderLoad(
-  "a standby whose promotion keeps failing is passed over once the old primary returns (R49)",
+  "a standby whose promotion keeps failing is passed over once the old primary returns",
   {},
   async ({ cluster, before: { primary: oldPrimary, epoch } }) => {
     const [broken, behind] = await bothStandbys(cluster);
     await behind.kill();
+    // Only `broken` gets this commit, so it is the only candidate while the old primary is down.
     await oldPrimary.query("create table only_on_one_standby ()");
     // A promotion fails if it cannot write to pg_wal.
     const walDirectory = join(broken.dataDir, "pg_wal");

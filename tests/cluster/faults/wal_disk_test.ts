@@ -119,6 +119,7 @@ testWithMounts("with a WAL disk on each node", async (t) => {
     await step("a clone replaces the WAL directory", async () => {
       const walBefore = await realWalPath(firstPrimary);
 
+      // This requests a clone, and waits until it is done.
       await completeMemberTask(cluster, firstPrimary, "reinit");
       await cluster.settled();
 
@@ -176,6 +177,7 @@ async function untilStreamsWithoutClone(cluster: PgCluster, node: PgNode): Promi
 
 /** Leaves a dead node as a crash between the two renames of a move would: without any pg_wal. */
 async function simulateInterruptedMove(pgWal: string, disk: string): Promise<void> {
+  // pgraft names its WAL directories with eight random hex digits. These are arbitrary.
   const unfinished = join(disk, "pgraft-wal-00000000");
   await Deno.mkdir(unfinished);
   await chownToNodeUser(unfinished);

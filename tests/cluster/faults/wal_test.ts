@@ -1,6 +1,6 @@
 /**
  * Tests that a node which has fallen behind gets its WAL from a replication slot or from the backups' WAL archive. A
- * clone, which copies the whole data directory, is only the last resort (R41 in docs/internals/rules.md).
+ * clone, which copies the whole data directory, is only the last resort (rule R41 in docs/internals/rules.md).
  *
  * A node is PostgreSQL plus the pgraft process that manages it, its agent. `kill()` ends both like a power loss, and
  * `restart()` starts the agent again. A cluster has three nodes unless `size` says otherwise. An epoch is the term of
@@ -46,6 +46,7 @@ function logOf({ agent }: PgNode): string {
   return agent.process().output();
 }
 
+/** Counts the clones that a node's agent has begun since its last start. */
 function countClones(node: PgNode): number {
   return logOf(node).split(AGENT.cloning).length - 1;
 }
@@ -73,6 +74,7 @@ async function moveWalToArchive(cluster: PgCluster, absent: PgNode): Promise<voi
   const { primary } = await cluster.untilWritable();
   await valueOn(primary, "checkpoint");
   await valueOn(primary, `select pg_drop_replication_slot('${slotName(absent.id)}')`);
+  // Four more segments of 16 MB, whose checkpoints remove the older ones.
   await writeWal(primary, 64);
 }
 
@@ -115,6 +117,7 @@ Deno.test("a standby that has missed a switchover and much WAL catches up from t
   withArchive(async ({ cluster, before: { primary: oldPrimary } }) => {
     const [absent, newPrimary] = await bothStandbys(cluster);
     await absent.kill();
+    // The amounts are arbitrary. The standby misses WAL of both timelines.
     await writeWal(oldPrimary, 64);
     await switchOverTo(cluster, newPrimary);
     await writeWal(newPrimary, 256);
@@ -176,6 +179,7 @@ testUnderLoad(
   async (scenario) => {
     const { cluster, before: { primary: oldPrimary } } = scenario;
     const newPrimary = await failOverWithDivergence(scenario);
+    // This is far more than the 32 MB that a slot may keep, and there is no archive.
     await writeWal(newPrimary, 256);
 
     oldPrimary.restart();
@@ -196,6 +200,7 @@ testUnderLoad(
 
     // The startup process appears when the clone is complete.
     await freezeProcessByTitle(standby, /: startup/);
+    // Ten times the 128 MB of max_wal_size.
     await writeWal(primary, 1280);
     standby.thaw();
 
@@ -243,6 +248,7 @@ testUnderLoad(
     for (const standby of await cluster.standbys()) {
       await until(async () => {
         const releasedBytes = await oldestKeptPosition(standby) - start;
+        // Nearly all of the 64 MB.
         return releasedBytes > 60 * MB || null;
       }, { what: "its slots have moved" });
     }
