@@ -5,6 +5,9 @@
  * turn. It passes when the subscriber receives a row from the next primary. The steps run in order, and the last
  * compares all rows. An epoch is the term of one primary, and `kill()` ends a node like a power loss.
  *
+ * `untilSlotCopied()` waits until standbys have a usable copy of the subscriber's slot, and `untilDelivered()` until
+ * the subscriber receives a new row. Both throw on a timeout, which is how a step fails.
+ *
  * @module
  */
 import { parseLsn, present } from "../../../base/mod.ts";
@@ -128,6 +131,7 @@ const CHANGE_KINDS: readonly ChangeKind[] = [
     name: "the primary is killed while the subscriber is ahead of a standby",
     async run(round): Promise<void> {
       await untilSlotCopied(round.standbys);
+      // The killed standby misses the row that the subscriber receives next.
       await round.chosen.kill();
       await untilDelivered(round);
 

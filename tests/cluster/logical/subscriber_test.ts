@@ -6,6 +6,8 @@
  * primary: `untilWritable(epoch)` waits for the primary of a later one. The steps of a test share its cluster, and run
  * in order until one fails.
  *
+ * Rule R35 in docs/internals/rules.md: a subscriber gets only WAL that is as safe as an acknowledged commit.
+ *
  * @module
  */
 import { assertEquals } from "@std/assert";
@@ -41,7 +43,7 @@ function untilDoctorSuggests(node: PgNode, text: string): Promise<string> {
   }, { what: "the doctor names the slot", timeoutMs: CHANGE_TIMEOUT_MS });
 }
 
-Deno.test("with a logical subscriber (R35)", (t) =>
+Deno.test("with a logical subscriber", (t) =>
   withSubscriber(MAJOR, async (subscribed) => {
     const { cluster, subscriber } = subscribed;
     const step = orderedSteps(t);
@@ -59,6 +61,7 @@ Deno.test("with a logical subscriber (R35)", (t) =>
 
     await step("the command that the doctor suggests sets failover on a slot that lacks it", async () => {
       await primary.query("select pg_create_logical_replication_slot('plain', 'pgoutput')", CHANGE_TIMEOUT_MS);
+      // The slot was created without the `failover` argument, which defaults to false.
       const command = await untilDoctorSuggests(primary, "plain does not have failover");
 
       await new Deno.Command("sh", { args: ["-c", command], env: { PGPASSWORD: TEST_PASSWORD } }).output();
@@ -75,6 +78,7 @@ Deno.test("with a logical subscriber (R35)", (t) =>
     await step("rows are delivered after a failover, although the old primary stays down", async () => {
       await untilSlotCopied(standbys);
 
+      // The primary dies with a row that no standby has. The next step fails if the subscriber got it.
       await killWithUnsentRow(primary, standbys);
       await cluster.untilWritable(epoch);
 
@@ -128,9 +132,11 @@ Deno.test("a subscriber that is busy for longer than failover_timeout keeps its 
     await untilTrue(publisher, `select true ${fromWalsender}`);
     const pidBefore = await publisher.query(`select pid ${fromWalsender}`);
 
+    // The row shows on the subscriber only after its trigger has slept for `BUSY_SECONDS`.
     await publisher.query("insert into slow values (1)");
     await untilTrue(subscriber, "select true from slow");
 
     const pidAfter = await publisher.query(`select pid ${fromWalsender}`);
+    // A new connection would have a new WAL sender process.
     assertEquals(pidAfter.rows, pidBefore.rows);
   }));
