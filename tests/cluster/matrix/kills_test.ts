@@ -34,13 +34,13 @@ import type { KillOrder, Victim } from "./step_killer.ts";
 
 const VICTIMS: readonly Victim[] = ["the server", "the agent", "both"];
 /** How often in one test the standby that is not armed may take over, before the test gives up. */
-const MAX_OTHER_WINNERS = 5;
+const MAX_OTHER_PROMOTIONS = 5;
 /** Every operation has at least this many steps. Fewer mean that `step_killer.ts` no longer recognizes them. */
 const MIN_STEPS = 3;
 /** The timelines of consecutive epochs are this far apart. */
 const TIMELINES_PER_EPOCH = 4;
 
-/** How one round ended. With `other_winner`, the armed node did not do the work, so the step must be tried again. */
+/** How one round ended. With `other_winner`, the standby that is not armed was promoted, so the step is repeated. */
 type Round = { readonly kind: "killed"; readonly step: string } | { readonly kind: "no_more_steps" | "other_winner" };
 
 interface Operation {
@@ -59,9 +59,9 @@ const PROMOTION: Operation = {
   name: "a promotion",
   async begin({ cluster, before: { primary } }, arm): Promise<void> {
     // Among standbys with equal WAL the lowest ID wins. Under load, the other standby may be ahead.
-    const [likelyWinner] = await cluster.standbys();
-    if (likelyWinner) {
-      arm(likelyWinner);
+    const [likelySuccessor] = await cluster.standbys();
+    if (likelySuccessor) {
+      arm(likelySuccessor);
       await primary.kill();
     } else {
       // A single node recovers from a crash by promoting itself.
@@ -146,6 +146,73 @@ class StepKiller {
   }
 }
 
+const CASES = [
+  { size: 1, operation: PROMOTION },
+  { size: 3, operation: PROMOTION },
+  { size: 3, operation: REWIND },
+  { size: 3, operation: CLONE },
+];
+
+for (const { size, operation } of CASES) {
+  const { name } = operation;
+  for (const victim of VICTIMS) {
+    Deno.test(`a ${size}-node cluster recovers when killing ${victim} after each step of ${name}`, async () => {
+      const killer = await StepKiller.create();
+      const options = { size, ...killer.clusterOptions };
+
+      // Each round throws unless all nodes recover with every acknowledged row.
+      const steps = await withPgCluster(options, (cluster) => killAfterEachStep(cluster, killer, operation, victim));
+
+      print(`killed after: ${steps.join(", ")}`);
+      assertGreaterOrEqual(steps.length, MIN_STEPS);
+    });
+  }
+}
+
+/** Makes a promotion create a ".ready" file for the archiver, right after its timeline history file. */
+const ARCHIVING = { archive_mode: "on", archive_command: "true" };
+
+function readyFileOf({ dataDir }: PgNode, historyFile: string): string {
+  return join(dataDir, "pg_wal/archive_status", `${historyFile}.ready`);
+}
+
+/** Puts a FIFO in place of that file on every node, which blocks the next promotion. Returns the history's name. */
+async function blockNextPromotion(cluster: PgCluster): Promise<string> {
+  const { timeline } = present((await cluster.view()).primary, "a primary");
+  const historyFile = historyFileName(timeline + TIMELINES_PER_EPOCH);
+  await runTool(["mkfifo", "-m", "666", ...cluster.nodes.map((node) => readyFileOf(node, historyFile))]);
+  return historyFile;
+}
+
+function untilSomeNodeHas(cluster: PgCluster, historyFile: string): Promise<PgNode> {
+  return until(() => cluster.nodes.find(({ dataDir }) => existsSync(join(dataDir, "pg_wal", historyFile))) ?? null, {
+    what: "a promotion has written its history",
+  });
+}
+
+// Rule R19 in docs/internals/rules.md: the files of a promotion that died so early are removed before the next start.
+for (const size of [1, 3]) {
+  testUnderLoad(
+    `a ${size}-node cluster needs no clone after a kill between a promotion's history file and first record (R19)`,
+    { size, parameters: ARCHIVING },
+    async ({ cluster, ledger, before }) => {
+      const historyFile = await blockNextPromotion(cluster);
+      before.primary.killPostmaster();
+      const promoting = await untilSomeNodeHas(cluster, historyFile);
+
+      const killedAtMs = await promoting.kill();
+      for (const node of cluster.nodes) await Deno.remove(readyFileOf(node, historyFile));
+      promoting.restart();
+
+      await cluster.untilWritable(before.epoch);
+      // This waits for acknowledged writes. The downtime is only printed.
+      await reportDowntime(ledger, killedAtMs, `a kill during a promotion, on ${size}`);
+      await cluster.settled();
+      assertNotMatch(promoting.agent.process().output(), AGENT.cloning);
+    },
+  );
+}
+
 function hasAgentExited({ agent }: PgNode): boolean {
   return agent.process().status() !== null;
 }
@@ -186,8 +253,8 @@ async function finishRound(scenario: FaultUnderLoad, operation: Operation, kille
 
   const step = lateKill ?? earlyKill;
   if (step !== null) return { kind: "killed", step };
-  const hasOtherWon = operation === PROMOTION && (await cluster.untilWritable()).primary !== killer.armedNode;
-  return { kind: hasOtherWon ? "other_winner" : "no_more_steps" };
+  const isOtherPromoted = operation === PROMOTION && (await cluster.untilWritable()).primary !== killer.armedNode;
+  return { kind: isOtherPromoted ? "other_winner" : "no_more_steps" };
 }
 
 /** Runs rounds under load until the operation has no further step. Returns the steps after which it killed. */
@@ -198,7 +265,7 @@ async function killAfterEachStep(
   victim: Victim,
 ): Promise<string[]> {
   const steps: string[] = [];
-  let otherWinners = 0;
+  let otherPromotions = 0;
   let hasMoreSteps = true;
   while (hasMoreSteps) {
     await underLoad(cluster, async (scenario) => {
@@ -206,74 +273,10 @@ async function killAfterEachStep(
       const round = await finishRound(scenario, operation, killer);
 
       if (round.kind === "killed") steps.push(round.step);
-      if (round.kind === "other_winner") otherWinners++;
+      if (round.kind === "other_winner") otherPromotions++;
       if (round.kind === "no_more_steps") hasMoreSteps = false;
-      assert(otherWinners <= MAX_OTHER_WINNERS, "The armed standby does not take over");
+      assert(otherPromotions <= MAX_OTHER_PROMOTIONS, "The armed standby does not take over");
     }, "light");
   }
   return steps;
-}
-
-const CASES = [
-  { size: 1, operation: PROMOTION },
-  { size: 3, operation: PROMOTION },
-  { size: 3, operation: REWIND },
-  { size: 3, operation: CLONE },
-];
-
-for (const { size, operation } of CASES) {
-  const { name } = operation;
-  for (const victim of VICTIMS) {
-    Deno.test(`a ${size}-node cluster recovers when killing ${victim} after each step of ${name}`, async () => {
-      const killer = await StepKiller.create();
-      const options = { size, ...killer.clusterOptions };
-
-      const steps = await withPgCluster(options, (cluster) => killAfterEachStep(cluster, killer, operation, victim));
-
-      print(`killed after: ${steps.join(", ")}`);
-      assertGreaterOrEqual(steps.length, MIN_STEPS);
-    });
-  }
-}
-
-/** Makes a promotion create a ".ready" file for the archiver, right after its timeline history file. */
-const ARCHIVING = { archive_mode: "on", archive_command: "true" };
-
-function readyFileOf({ dataDir }: PgNode, historyFile: string): string {
-  return join(dataDir, "pg_wal/archive_status", `${historyFile}.ready`);
-}
-
-/** Puts a FIFO in place of that file on every node, which blocks the next promotion. Returns the history's name. */
-async function blockNextPromotion(cluster: PgCluster): Promise<string> {
-  const { timeline } = present((await cluster.view()).primary, "a primary");
-  const historyFile = historyFileName(timeline + TIMELINES_PER_EPOCH);
-  await runTool(["mkfifo", "-m", "666", ...cluster.nodes.map((node) => readyFileOf(node, historyFile))]);
-  return historyFile;
-}
-
-function untilSomeNodeHas(cluster: PgCluster, historyFile: string): Promise<PgNode> {
-  return until(() => cluster.nodes.find(({ dataDir }) => existsSync(join(dataDir, "pg_wal", historyFile))) ?? null, {
-    what: "a promotion has written its history",
-  });
-}
-
-for (const size of [1, 3]) {
-  testUnderLoad(
-    `a ${size}-node cluster needs no clone after a kill between a promotion's history file and first record (R19)`,
-    { size, parameters: ARCHIVING },
-    async ({ cluster, ledger, before }) => {
-      const historyFile = await blockNextPromotion(cluster);
-      before.primary.killPostmaster();
-      const winner = await untilSomeNodeHas(cluster, historyFile);
-
-      const killedAtMs = await winner.kill();
-      for (const node of cluster.nodes) await Deno.remove(readyFileOf(node, historyFile));
-      winner.restart();
-
-      await cluster.untilWritable(before.epoch);
-      await reportDowntime(ledger, killedAtMs, `a kill during a promotion, on ${size}`);
-      await cluster.settled();
-      assertNotMatch(winner.agent.process().output(), AGENT.cloning);
-    },
-  );
 }
