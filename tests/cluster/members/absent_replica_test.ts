@@ -51,6 +51,7 @@ Deno.test(
 
       await t.step("extensions can be added while the replica waits for its clone", async () => {
         await replica.run(`${BLOCK_POSTGRES}\n${START}`);
+        // The row of node 2 keeps this state, because the firewall blocks its clone.
         await primary.retry("pgraft ctl status | grep '^2 .*cloning'");
 
         // Warming a database adds pg_prewarm.
@@ -63,6 +64,7 @@ Deno.test(
       });
 
       await t.step("everyday commands succeed after the replica's machine is lost", async () => {
+        // This destroys the machine.
         await replica[Symbol.asyncDispose]();
         await primary.retry("pgraft ctl status | grep 'node2 is unreachable'");
 

@@ -31,6 +31,7 @@ async function underGrowingLoad(
 ): Promise<void> {
   const hosts = cluster.hosts();
   await using ledger = startLedger({ hosts });
+  // `ROWS` is a handful of further rows, which shows that the cluster accepts writes.
   await ledger.untilAcknowledged(ROWS);
 
   await run(ledger, hosts);
@@ -83,6 +84,7 @@ testSteps(
         await addNode(cluster, hosts, 5);
 
         const { sync } = await cluster.view();
+        // A commit waits for half of the five nodes, rounded down.
         assertEquals(sync?.required, 2);
       });
 

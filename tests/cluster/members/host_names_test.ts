@@ -40,6 +40,7 @@ Deno.test(
         await first.run(START);
         await second.run(START);
 
+        // The status names the two standbys. The second host joined as the third node.
         await primary.retry("pgraft ctl status | grep 'commits wait for debian or node3'");
       });
     }),

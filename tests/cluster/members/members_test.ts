@@ -1,6 +1,7 @@
 /**
  * Runs the planned operations on one shared three-node cluster: switchovers, maintenance and the removal of nodes. The
- * steps under load check afterwards that every acknowledged row exists.
+ * steps under load check afterwards that every acknowledged row exists. The steps are in `switchover.ts`,
+ * `maintenance.ts` and `removal.ts`, and each name continues that of the test.
  *
  * @module
  */

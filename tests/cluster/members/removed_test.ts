@@ -18,7 +18,7 @@ import {
 } from "../../kits/postgres/mod.ts";
 import { untilTrue } from "../../kits/postgres/subscriber_kit.ts";
 
-/** The roles of nodes 8 and 9, which are not members. */
+/** The roles of nodes 8 and 9, which are not members. They stand for nodes that were removed. */
 const ROLE_8 = "pgraft_replication_8";
 const ROLE_9 = "pgraft_replication_9";
 
@@ -30,6 +30,7 @@ function untilStreamOpens({ port }: PgNode, user: string): Promise<WireConnectio
 }
 
 Deno.test("a former member cannot keep its role by locking it", () =>
+  // PostgreSQL allows no prepared transactions by default.
   withPgCluster({ size: 1, parameters: { max_prepared_transactions: "2" } }, async (cluster) => {
     const { primary } = await cluster.settled();
     // The agent is frozen, so that it first sees the roles when they are already locked.
@@ -60,6 +61,7 @@ Deno.test("a standby terminates the stream of a role that was dropped while its 
     // PostgreSQL keeps the stream of a dropped role, and shows it without a user name.
     await untilTrue(standby, "select count(*) = 1 from pg_stat_replication where usename is null");
 
+    // This starts the agent. PostgreSQL has kept running without it.
     standby.restart();
 
     await untilTrue(standby, "select count(*) = 0 from pg_stat_replication");

@@ -5,6 +5,9 @@
  * a script and rejects if it fails, and `retry()` repeats one until it succeeds. `docBlock()` reads a script from the
  * documentation, whose examples are about node 4. The steps share the cluster and run in order.
  *
+ * Rule R52 in docs/internals/rules.md: a read replica does not count toward any quorum, and is never promoted. A
+ * commit waits for half of the voters, rounded down: `standbysPerCommit` is 1 for three voters, and 2 for four.
+ *
  * @module
  */
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
@@ -22,6 +25,9 @@ const COUNT_SYNC_CHANGES = "grep -c synchronous_standbys_changed /run/pgraft.log
 const ROUTER_PORT = 7432;
 /** The port of a node's own PostgreSQL. */
 const POSTGRES_PORT = 5432;
+
+/** What a node reports as the Raft leader's ID while it knows none. */
+const NO_LEADER = 0;
 
 async function readCluster(machine: DocMachine): Promise<ClusterJson> {
   return JSON.parse(await machine.run("curl -s --unix-socket /var/lib/pgraft/api.sock http://node/v1/cluster"));
@@ -66,7 +72,7 @@ async function destroy(...machines: DocMachine[]): Promise<void> {
 }
 
 Deno.test(
-  `R52: read replicas (${MACHINES_NEED})`,
+  `read replicas (${MACHINES_NEED})`,
   { ignore: !canMakeNetworks() },
   (t) =>
     withMachines(async (network) => {
@@ -76,6 +82,7 @@ Deno.test(
         `PGPASSWORD='${password}' psql -h 127.0.0.1 -p ${port} -U app -Atc '${sql}'`;
       const syncChangesWithoutReplicas = await node1.run(COUNT_SYNC_CHANGES);
 
+      // The script runs `pgraft init --join TOKEN --replica`, and starts the service.
       const joinAsReplica = docBlock("docs/operate/read-replicas.md#join");
       const node4 = await joinNode(network, node1, 4, joinAsReplica);
       const nodes5To8 = await Array.fromAsync([5, 6, 7, 8], (id) => joinNode(network, node1, id, joinAsReplica));
@@ -102,6 +109,7 @@ Deno.test(
       });
 
       await t.step("a replica can be promoted to voter", async () => {
+        // The script runs `pgraft ctl raft promote 4`.
         await node1.run(docBlock("docs/operate/read-replicas.md#promote"));
 
         await untilVoters(node1, [1, 2, 3, 4], { standbysPerCommit: 2 });
@@ -110,6 +118,7 @@ Deno.test(
       await t.step("a voter can be demoted to replica, even if it is the Raft leader", async () => {
         await node1.run("pgraft ctl raft transfer 4");
 
+        // The script runs `pgraft ctl raft demote 4`.
         await node1.run(docBlock("docs/operate/read-replicas.md#demote"));
 
         await untilVoters(node1, [1, 2, 3], { standbysPerCommit: 1 });
@@ -144,7 +153,9 @@ Deno.test(
         await node4.run(START);
         await node4.retry(psql(POSTGRES_PORT, "table kept"));
         await destroy(node1, node2);
-        await until(async () => assertEquals((await readCluster(node4)).leader_id, 0), { what: "there is no leader" });
+        await until(async () => assertEquals((await readCluster(node4)).leader_id, NO_LEADER), {
+          what: "there is no leader",
+        });
 
         await node4.run("pgraft recover --lost 1,2,3,5,6,7,8");
 
