@@ -13,6 +13,7 @@ import { step } from "../../kits/steps.ts";
 const DAY_MS = 86_400_000;
 const WRITES_PER_NODE = 3;
 const WAIT_TIMEOUT_MS = 3000;
+const GATEWAY_TIMEOUT = 504;
 /** A log index that the cluster never reaches. */
 const UNREACHABLE_INDEX = 1_000_000;
 
@@ -32,6 +33,7 @@ async function assertClockOffset({ client }: ClusterNode, expectedMs: number): P
   const response = await client.fetch("/v1/events?last=1&once=true&kinds=metrics_reset");
   const eventTimeMs = Number(/"at_ms":(\d+)/.exec(await response.text())?.[1]);
   const offsetMs = eventTimeMs - Date.now();
+  // Half a day of tolerance still tells yesterday, today and tomorrow apart.
   assert(Math.abs(offsetMs - expectedMs) < DAY_MS / 2, `the clock is off by ${offsetMs} ms`);
 }
 
@@ -74,16 +76,18 @@ Deno.test(
 
       await step(t, "backwards does not delay the timeout of a waiting request", async () => {
         const waiting = leader.client.fetch(`/v1/log/wait?index=${UNREACHABLE_INDEX}&timeout_ms=${WAIT_TIMEOUT_MS}`, {
+          // This fails the step if the node's timeout comes late. The factor is slack for a busy machine.
           signal: AbortSignal.timeout(10 * WAIT_TIMEOUT_MS),
         });
         // These writes also give the request time to arrive.
         await assertUndisturbed(cluster, term);
 
+        // The previous step has left the clock at -1d, so it jumps back by one more day.
         await clocks.set(leader.id, "-2d");
 
         const response = await waiting;
         await response.body?.cancel();
-        assertEquals(response.status, 504);
+        assertEquals(response.status, GATEWAY_TIMEOUT);
       });
     }),
 );

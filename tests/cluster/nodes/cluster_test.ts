@@ -125,6 +125,7 @@ Deno.test("a rolling restart under load applies every write exactly once", () =>
     load.abort();
 
     const written = (await Promise.all(writers)).flat();
+    // The bound is arbitrary: about ten writes for each of the three writers.
     assertGreater(written.length, 30, "the load was too light to show anything");
     for (const node of cluster.nodes) {
       const log = await untilLogHas(node, written.length);
@@ -134,6 +135,7 @@ Deno.test("a rolling restart under load applies every write exactly once", () =>
 
 Deno.test("a follower that is behind the compacted log catches up from a snapshot", () =>
   withCluster({ flags: { "raft-snapshot-distance": "100" } }, async (cluster) => {
+    // Three times the snapshot distance, which is the number of log entries between snapshots.
     const writeCount = 300;
     const keyCount = 20;
     const leader = await cluster.leader();
@@ -183,6 +185,7 @@ Deno.test("on SIGTERM, the leader", (t) =>
     });
 
     await step(t, "has transferred its leadership, so that no follower needed a pre-vote", () => {
+      // A follower logs this when it misses the leader and begins an election on its own.
       const preVoteLine = `code=raft_role_changed role=pre_candidate leader=null term=${term}`;
 
       for (const node of followers) {
@@ -208,6 +211,7 @@ Deno.test("on SIGTERM, the leader", (t) =>
     await step(t, "frees its Raft port", () => {
       const port = Number(leader.raft.split(":")[1]);
 
+      // This throws if the port is still in use.
       Deno.listen({ hostname: "127.0.0.1", port }).close();
     });
   }));
@@ -242,6 +246,7 @@ Deno.test("a second SIGTERM", (t) =>
 Deno.test("a node without a quorum shuts down cleanly on SIGTERM", () =>
   withCluster({}, async (cluster) => {
     const node = cluster.node(1);
+    // The node starts while both others are down, so it never has a quorum.
     await Promise.all([cluster.node(2).kill(), cluster.node(3).kill()]);
     await node.kill();
     node.restart();

@@ -1,3 +1,9 @@
+/**
+ * Runs `cut_off_scenario.ts`, in which clients use a Raft cluster while firewall rules cut off its leader, a follower
+ * or every node. The script fails unless the clients' histories, the operations that they recorded, are linearizable.
+ *
+ * @module
+ */
 import { assert } from "@std/assert";
 import { join } from "node:path";
 import { canMakeNetworks, runInOwnNetwork } from "../../kits/nodes/mod.ts";

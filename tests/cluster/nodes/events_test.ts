@@ -2,7 +2,8 @@
  * Tests what nodes report about changes: the event stream, `ctl watch` and the audit log.
  *
  * A cluster has three nodes unless a test sets `size`. A test's steps share it and run in order. `okValue()` throws
- * unless a request has succeeded, and `until()` repeats a function until it no longer throws.
+ * unless a request has succeeded, and `until()` repeats a function until it no longer throws. Each write to the
+ * key-value store creates the next revision, counted from 1.
  *
  * @module
  */
@@ -26,6 +27,7 @@ const EXIT_INTERRUPTED = 130;
 
 /** Returns the events in a node's buffer, oldest first, each as its kind followed by its text. */
 async function recentEvents({ client }: ClusterNode): Promise<string[]> {
+  // The buffer holds 1024 events. With `once`, the stream ends after them.
   const response = await client.fetch("/v1/events?last=1024&once=true");
   const [_currentState, ...events] = await Array.fromAsync(readEvents(present(response.body, "a body")));
   return events.map(({ event, data }) => `${event} ${JSON.parse(data).text}`);
@@ -65,6 +67,7 @@ Deno.test("the event stream", (t) =>
     });
 
     await step(t, "of every node reports a pause that was requested at another", async () => {
+      // The first word is the kind of the event, which is "paused" for both a pause and its end.
       for (const node of cluster.up()) await untilEvent(node, "paused Automatic failover is paused");
     });
 
@@ -172,6 +175,7 @@ Deno.test("the audit log", (t) =>
 
       await untilLogged(
         node,
+        // The test's client uses the token from the node's token file, which is called `token_file`.
         /audit: .*code=audit_write caller="token token_file" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
       );
     });

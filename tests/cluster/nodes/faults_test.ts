@@ -9,7 +9,7 @@ import { assert } from "@std/assert";
 import { withCluster } from "../../kits/nodes/mod.ts";
 import { checkHistories, type Fault, waitForOperations } from "./histories.ts";
 
-/** How many client operations to record in each phase of a fault. */
+/** How many client operations to record in each phase of a fault. The number is arbitrary. */
 const OPERATIONS = 60;
 
 const FAULTS: readonly Fault[] = [
@@ -58,6 +58,7 @@ const FAULTS: readonly Fault[] = [
 
 Deno.test("client histories are linearizable while nodes are killed and frozen", () =>
   withCluster(
+    // In milliseconds. The default is 1 s.
     { flags: { "raft-election-timeout": "600" } },
     // The second pass hits a cluster that has already been through every fault.
     (cluster) => checkHistories(cluster, [...FAULTS, ...FAULTS]),

@@ -3,6 +3,9 @@
  * raw TCP connections to a single node, while a normal client writes keys. A watcher is a connection that has asked
  * for the stream of those writes.
  *
+ * `assertMemoryLevelsOff()` runs its function `ROUNDS` times, and limits the node's memory after the last.
+ * `assertResponsive()` makes `PUTS_PER_ROUND` writes, each of which must succeed within `ANSWER_TIMEOUT_MS`.
+ *
  * @module
  */
 import { assert, assertEquals } from "@std/assert";
@@ -55,6 +58,42 @@ interface Crowd extends AsyncDisposable {
   /** Returns how many of the connections the node has closed. Only those that read can tell. */
   closedCount(): number;
 }
+
+Deno.test("a node sheds a thousand requests whose headers arrive byte by byte", () =>
+  withNode("http", (node) =>
+    assertMemoryLevelsOff(node, async () => {
+      await using crowd = await openCrowd(node, { size: 1000, opening: () => "GET /livez HTTP/1.1\r\nx: ", drip: "a" });
+
+      await assertResponsive(node);
+      await untilClosedCount(crowd, 1000);
+    })));
+
+Deno.test("a node sustains a thousand idle watchers", () =>
+  withNode("http", (node) =>
+    assertMemoryLevelsOff(node, async () => {
+      await using crowd = await openCrowd(node, { size: 1000, opening: watchRequest });
+
+      await assertResponsive(node);
+      assertEquals(crowd.closedCount(), 0);
+    })));
+
+Deno.test("a node sustains a hundred watchers that never read", () =>
+  withNode("http", (node) =>
+    assertMemoryLevelsOff(node, async () => {
+      // This crowd is smaller, because large values fill its socket buffers, which takes much memory.
+      await using _crowd = await openCrowd(node, { size: 100, opening: watchRequest, reads: false });
+
+      await assertResponsive(node, { valueBytes: 16_384 });
+    })));
+
+Deno.test("a node sheds a thousand connections that never finish their TLS handshake", () =>
+  withNode("https", (node) =>
+    assertMemoryLevelsOff(node, async () => {
+      await using crowd = await openCrowd(node, { size: 1000, opening: () => PARTIAL_CLIENT_HELLO });
+
+      await assertResponsive(node);
+      await untilClosedCount(crowd, 1000);
+    })));
 
 /** Runs a function with a single node that is ready for writes. */
 function withNode(scheme: TestNode["scheme"], run: (node: TestNode) => Promise<void>): Promise<void> {
@@ -191,39 +230,3 @@ async function assertMemoryLevelsOff(node: TestNode, runRound: () => Promise<voi
   assert(last < MAX_RESIDENT_BYTES, report);
   await Deno.stderr.write(new TextEncoder().encode(report));
 }
-
-Deno.test("a node sheds a thousand requests whose headers arrive byte by byte", () =>
-  withNode("http", (node) =>
-    assertMemoryLevelsOff(node, async () => {
-      await using crowd = await openCrowd(node, { size: 1000, opening: () => "GET /livez HTTP/1.1\r\nx: ", drip: "a" });
-
-      await assertResponsive(node);
-      await untilClosedCount(crowd, 1000);
-    })));
-
-Deno.test("a node sustains a thousand idle watchers", () =>
-  withNode("http", (node) =>
-    assertMemoryLevelsOff(node, async () => {
-      await using crowd = await openCrowd(node, { size: 1000, opening: watchRequest });
-
-      await assertResponsive(node);
-      assertEquals(crowd.closedCount(), 0);
-    })));
-
-Deno.test("a node sustains a hundred watchers that never read", () =>
-  withNode("http", (node) =>
-    assertMemoryLevelsOff(node, async () => {
-      // This crowd is smaller, because large values fill its socket buffers, which takes much memory.
-      await using _crowd = await openCrowd(node, { size: 100, opening: watchRequest, reads: false });
-
-      await assertResponsive(node, { valueBytes: 16_384 });
-    })));
-
-Deno.test("a node sheds a thousand connections that never finish their TLS handshake", () =>
-  withNode("https", (node) =>
-    assertMemoryLevelsOff(node, async () => {
-      await using crowd = await openCrowd(node, { size: 1000, opening: () => PARTIAL_CLIENT_HELLO });
-
-      await assertResponsive(node);
-      await untilClosedCount(crowd, 1000);
-    })));

@@ -69,6 +69,7 @@ Deno.test("a member whose disk was wiped", (t) =>
     });
 
     await step(t, "counts toward the quorum", async () => {
+      // The leader now needs the wiped node for a majority.
       await otherFollower.kill();
 
       await until(async () => okValue(await wiped.client.put("a", "2")), { what: "the remaining two nodes commit" });
@@ -140,6 +141,7 @@ Deno.test("a fourth node", (t) =>
     });
 
     await step(t, "cannot then be wiped on the strength of its former removal", async () => {
+      // The node is a member again, so `pgraft wipe`, run with its configuration, must not delete its data.
       const runPgraft = await localCommandOf(fourth);
 
       const { text } = await runPgraft("wipe --yes");
@@ -214,6 +216,7 @@ Deno.test("a misconfigured node", (t) =>
       assertEquals((await node.process().ended).code, EXIT_FAILURE);
       assertMatch(
         node.output(),
+        // "pgraft_cluster" is the default name. The log may escape the quotes.
         /belongs to node 2 of cluster \\?"pgraft_cluster\\?", not to node 2 of cluster \\?"another\\?"/,
       );
       assert(!await pathExists(`${node2.directory}/${AUTO_TLS_DIRECTORY}`));

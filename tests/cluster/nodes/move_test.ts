@@ -30,6 +30,7 @@ function untilRecorded(node: ClusterNode, ids: readonly number[], addresses: Add
 }
 
 Deno.test("after all Raft addresses have changed", (t) =>
+  // `areServices` makes each node a session leader, like a system service.
   withCluster({ areServices: true }, async (cluster) => {
     const newAddresses = new Map(cluster.nodes.map(({ id }) => [id, `127.0.0.1:${freePort()}`]));
     await Promise.all(cluster.nodes.map((node) => node.kill()));

@@ -4,6 +4,7 @@
  * A node connects to each peer's port, and receives that peer's messages as the response: a stream. It also serves
  * calls and downloads there. A node records the `messages` that it has received, the handshakes that were refused
  * (`refusals`), and what its transport has reported about peers (`evidence`), such as "present 2" or "gone 2".
+ * Node 2 is present once it is connected, and gone once it is known to have stopped. Mere silence is not that.
  * `introduce()` gives nodes each other's addresses. `CHALLENGE_PATH` is the one path that needs no authentication.
  *
  * @module
@@ -39,6 +40,9 @@ const LONG_TIMEOUTS: Partial<HttpTransportLimits> = {
   requestTimeoutMs: 60_000,
 };
 
+const NO_CONTENT = 204;
+const MISDIRECTED_REQUEST = 421;
+
 interface Node extends TransportTestNode {
   readonly port: number;
   /** How many incoming connections it has. */
@@ -55,105 +59,6 @@ interface NodeOptions {
   readonly limits?: Partial<HttpTransportLimits>;
 }
 
-async function* failAfterFirstMegabyte(): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-  yield new Uint8Array(1 << 20);
-  throw new Error("The source has failed");
-}
-
-/** Starts a node, which stops with `stack`. It echoes every call, and every download from it fails midway. */
-async function start(stack: AsyncDisposableStack, id: number, options: NodeOptions = {}): Promise<Node> {
-  const { tls = null, dialer, port = freePort(), limits } = options;
-  let readStats = (): HttpListenerStats | null => null;
-  const node = await startTransportNode(id, {
-    listen: { host: "127.0.0.1", port },
-    limits: { ...LONG_TIMEOUTS, ...limits },
-    onCall: (_name, body) => Promise.resolve(body.slice()),
-    onDownload: () => Promise.resolve(ReadableStream.from(failAfterFirstMegabyte())),
-    wire: dialer ?? createPeerDialer({
-      clock: systemClock(),
-      tls,
-      onTlsFailure: () => {},
-      onListening: (read) => readStats = read,
-    }),
-  });
-  stack.defer(() => node.transport.stop());
-  return {
-    ...node,
-    port,
-    connectionCount: () => readStats()?.connections ?? 0,
-    displacedCount: () => readStats()?.disconnects.displaced ?? 0,
-  };
-}
-
-/** Starts two nodes, and waits until they are connected. */
-async function startPair(
-  stack: AsyncDisposableStack,
-  { id = 1, peerId = 2, ...options }: NodeOptions & { id?: number; peerId?: number } = {},
-): Promise<[Node, Node]> {
-  const node = await start(stack, id, options);
-  const peer = await start(stack, peerId, options);
-  introduce([node, peer]);
-  await untilConnected(node, peer);
-  return [node, peer];
-}
-
-/** Runs a function with a certificate that any node can use. */
-function withTlsStore(run: (tls: TlsStore) => Promise<void>): Promise<void> {
-  return withCertificates(async (directory) => {
-    const authority = await makeAuthority(directory);
-    const files = await authority.issue("node");
-    const tls = await openTlsStore({
-      files: { section: "raft", ...files, ca: authority.ca },
-      use: { name: { host: "127.0.0.1", setting: "raft.advertise" }, isClientCertificate: true },
-      requiresClientCertificate: true,
-    });
-    try {
-      await run(tls);
-    } finally {
-      await tls.stop();
-    }
-  });
-}
-
-/** Sends a Raft append message. Its `prevIndex` carries the sequence number. */
-function send(from: Node, to: Node, { sequence = 0, payloadBytes = 10 } = {}): void {
-  const message: Message = {
-    kind: "append",
-    from: from.id,
-    to: to.id,
-    fromIncarnation: 1,
-    toIncarnation: 1,
-    term: 1,
-    prevIndex: sequence,
-    prevTerm: 1,
-    commit: 0,
-    entries: [{ index: sequence + 1, term: 1, kind: "command", data: new Uint8Array(payloadBytes).fill(sequence) }],
-  };
-  from.transport.send(message);
-}
-
-function isReceiving(node: Node, from: Node): boolean {
-  const peer = node.transport.stats().get(from.id);
-  return peer !== undefined && peer.receivingSinceMs !== null;
-}
-
-/** Waits until each node receives the other's stream, and no connection of an earlier attempt is left. */
-function untilConnected(a: Node, b: Node): Promise<void> {
-  return waitFor(
-    "one connection each way",
-    () => a.connectionCount() === 1 && b.connectionCount() === 1 && isReceiving(a, b) && isReceiving(b, a),
-  );
-}
-
-/** Sends until a message arrives. */
-async function untilDelivered(from: Node, to: Node): Promise<void> {
-  const countBefore = to.messages.length;
-  await waitFor(`node ${from.id} is delivering messages`, () => {
-    send(from, to);
-    return to.messages.length > countBefore;
-  });
-}
-
 /** Small messages follow large ones, which they would overtake on a second connection. */
 const MIXED_PAYLOAD_BYTES = [1000, 3_000_000, 1, 3_000_000, 70_000];
 
@@ -168,6 +73,7 @@ function sendMixedSizesBothWays(a: Node, b: Node): void {
 async function assertReceivesInOrder(node: Node, from: Node): Promise<void> {
   await waitFor("all messages have arrived", () => node.messages.length >= MIXED_PAYLOAD_BYTES.length);
   const sequences = node.messages.map((message) => message.kind === "append" ? message.prevIndex : null);
+  // The sequence numbers are the indexes in `MIXED_PAYLOAD_BYTES`.
   assertEquals(sequences, [0, 1, 2, 3, 4]);
   assertEquals(node.evidence, [`present ${from.id}`]);
 }
@@ -283,6 +189,7 @@ for (const { id, peerId } of [{ id: 1, peerId: 2 }, { id: 2, peerId: 1 }]) {
     await using stack = new AsyncDisposableStack();
     const node = await start(stack, id);
     const peer = await start(stack, peerId);
+    // A node receives only on a connection that it has opened, and the peer can open none.
     const deadAddress = `127.0.0.1:${freePort()}`;
 
     node.transport.setPeers(new Map([[peerId, peer.address]]));
@@ -325,14 +232,14 @@ for (const protocol of ["HTTP/1.1", "HTTP/2"] as const) {
     await using stack = new AsyncDisposableStack();
     const node = await start(stack, 1);
 
-    assertEquals(await challengeStatus(node, "localhost", protocol), 204);
+    assertEquals(await challengeStatus(node, "localhost", protocol), NO_CONTENT);
   });
 
   Deno.test(`the peer port rejects a foreign host name in ${protocol} as misdirected`, async () => {
     await using stack = new AsyncDisposableStack();
     const node = await start(stack, 1);
 
-    assertEquals(await challengeStatus(node, "evil.example", protocol), 421);
+    assertEquals(await challengeStatus(node, "evil.example", protocol), MISDIRECTED_REQUEST);
   });
 }
 
@@ -350,6 +257,7 @@ Deno.test("a flood of unauthenticated HTTP/2 requests disconnects only its sende
 
   await flood(node1, client);
 
+  // Node 1 has closed a connection to stay within its limits, but neither node has lost the other.
   assertGreater(node1.displacedCount(), 0);
   await untilDelivered(node1, node2);
   assertEquals(node1.evidence, ["present 2"]);
@@ -367,6 +275,9 @@ Deno.test("a message that was written just before a stop still arrives", async (
   await waitFor("the message has arrived", () => receiver.messages.length === 1);
 });
 
+/** Arbitrary. */
+const CALL_COUNT = 20;
+
 async function callRepeatedly(caller: Node, { address }: Node, count: number): Promise<void> {
   for (let n = 0; n < count; n++) {
     await caller.transport.call({ id: null, address }, "echo", new Uint8Array(), { timeoutMs: 60_000 });
@@ -378,9 +289,9 @@ Deno.test("consecutive calls reuse connections", async () => {
   const caller = await start(stack, 1);
   const callee = await start(stack, 2);
 
-  await callRepeatedly(caller, callee, 20);
+  await callRepeatedly(caller, callee, CALL_COUNT);
 
-  assert(callee.connectionCount() < 20, "each call has opened a connection");
+  assert(callee.connectionCount() < CALL_COUNT, "each call has opened a connection");
 });
 
 Deno.test("a connection for calls is closed when it is idle", async () => {
@@ -388,7 +299,7 @@ Deno.test("a connection for calls is closed when it is idle", async () => {
   const caller = await start(stack, 1);
   const callee = await start(stack, 2);
 
-  await callRepeatedly(caller, callee, 20);
+  await callRepeatedly(caller, callee, CALL_COUNT);
 
   await waitFor("the connection is closed", () => callee.connectionCount() === 0);
 });
@@ -398,6 +309,7 @@ Deno.test("a download that fails on the sender rejects on the receiver", async (
   const receiver = await start(stack, 1);
   const { id, address } = await start(stack, 2);
 
+  // Whatever its name, a download from a test node fails after its first megabyte.
   const chunks = receiver.transport.download({ id, address }, "broken", { idleTimeoutMs: 60_000 });
 
   await assertRejects(() => Array.fromAsync(chunks), TypeError);
@@ -478,3 +390,102 @@ Deno.test("a TLS connection that its peer has closed is garbage collected", () =
     assertEquals(sockets.length, connectionCount);
     await untilCollected(sockets);
   }));
+
+async function* failAfterFirstMegabyte(): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+  yield new Uint8Array(1 << 20);
+  throw new Error("The source has failed");
+}
+
+/** Starts a node, which stops with `stack`. It echoes every call, and every download from it fails midway. */
+async function start(stack: AsyncDisposableStack, id: number, options: NodeOptions = {}): Promise<Node> {
+  const { tls = null, dialer, port = freePort(), limits } = options;
+  let readStats = (): HttpListenerStats | null => null;
+  const node = await startTransportNode(id, {
+    listen: { host: "127.0.0.1", port },
+    limits: { ...LONG_TIMEOUTS, ...limits },
+    onCall: (_name, body) => Promise.resolve(body.slice()),
+    onDownload: () => Promise.resolve(ReadableStream.from(failAfterFirstMegabyte())),
+    wire: dialer ?? createPeerDialer({
+      clock: systemClock(),
+      tls,
+      onTlsFailure: () => {},
+      onListening: (read) => readStats = read,
+    }),
+  });
+  stack.defer(() => node.transport.stop());
+  return {
+    ...node,
+    port,
+    connectionCount: () => readStats()?.connections ?? 0,
+    displacedCount: () => readStats()?.disconnects.displaced ?? 0,
+  };
+}
+
+/** Starts two nodes, and waits until they are connected. */
+async function startPair(
+  stack: AsyncDisposableStack,
+  { id = 1, peerId = 2, ...options }: NodeOptions & { id?: number; peerId?: number } = {},
+): Promise<[Node, Node]> {
+  const node = await start(stack, id, options);
+  const peer = await start(stack, peerId, options);
+  introduce([node, peer]);
+  await untilConnected(node, peer);
+  return [node, peer];
+}
+
+/** Runs a function with a certificate that any node can use. */
+function withTlsStore(run: (tls: TlsStore) => Promise<void>): Promise<void> {
+  return withCertificates(async (directory) => {
+    const authority = await makeAuthority(directory);
+    const files = await authority.issue("node");
+    const tls = await openTlsStore({
+      files: { section: "raft", ...files, ca: authority.ca },
+      use: { name: { host: "127.0.0.1", setting: "raft.advertise" }, isClientCertificate: true },
+      requiresClientCertificate: true,
+    });
+    try {
+      await run(tls);
+    } finally {
+      await tls.stop();
+    }
+  });
+}
+
+/** Sends a Raft append message. Its `prevIndex` carries the sequence number. */
+function send(from: Node, to: Node, { sequence = 0, payloadBytes = 10 } = {}): void {
+  const message: Message = {
+    kind: "append",
+    from: from.id,
+    to: to.id,
+    fromIncarnation: 1,
+    toIncarnation: 1,
+    term: 1,
+    prevIndex: sequence,
+    prevTerm: 1,
+    commit: 0,
+    entries: [{ index: sequence + 1, term: 1, kind: "command", data: new Uint8Array(payloadBytes).fill(sequence) }],
+  };
+  from.transport.send(message);
+}
+
+function isReceiving(node: Node, from: Node): boolean {
+  const peer = node.transport.stats().get(from.id);
+  return peer !== undefined && peer.receivingSinceMs !== null;
+}
+
+/** Waits until each node receives the other's stream, and no connection of an earlier attempt is left. */
+function untilConnected(a: Node, b: Node): Promise<void> {
+  return waitFor(
+    "one connection each way",
+    () => a.connectionCount() === 1 && b.connectionCount() === 1 && isReceiving(a, b) && isReceiving(b, a),
+  );
+}
+
+/** Sends until a message arrives. */
+async function untilDelivered(from: Node, to: Node): Promise<void> {
+  const countBefore = to.messages.length;
+  await waitFor(`node ${from.id} is delivering messages`, () => {
+    send(from, to);
+    return to.messages.length > countBefore;
+  });
+}

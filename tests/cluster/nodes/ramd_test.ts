@@ -57,6 +57,7 @@ Deno.test("pgraft in the place of other programs", async (t) => {
   cleanup.defer(() => processesNaming(root).forEach((pid) => sendSignal(pid, "SIGKILL")));
 
   await t.step("invoked as ramd, it warns about an unknown key in ramd.conf", async () => {
+    // The script links `ramd` to pgraft, and runs `ramd --config ramd.conf --check`. The unknown key is `novelty`.
     assertMatch(await run(docBlock("docs/start/migrate.md#link")), /Ignoring novelty/);
   });
 
@@ -91,15 +92,18 @@ Deno.test("pgraft in the place of other programs", async (t) => {
   });
 
   await t.step("import converts ramd.conf", async () => {
+    // The script runs `pgraft import ramd.conf`, and validates the result with `pgraft serve --check`.
     await run(docBlock("docs/start/migrate.md#ram-import"));
   });
 
   await t.step("import converts patroni.yml without leaving manual steps", async () => {
     await run("echo 'scope: shop' >patroni.yml");
 
+    // The script runs `pgraft import patroni.yml`, and writes the result to pgraft.conf.
     await run(docBlock("docs/start/migrate.md#import"));
 
     const converted = await Deno.readTextFile(join(root, "pgraft.conf"));
+    // Patroni's scope is the name of the cluster.
     assertMatch(converted, /name = shop/);
     assert(!converted.includes("To do"), converted);
   });

@@ -50,6 +50,7 @@ Deno.test("after the loss of two of three nodes", (t) =>
     const lostIds = lostNodes.map(({ id }) => id);
     const lostNames = lostIds.map((id) => `node${id}`).join(", ");
     okValue(await survivor.client.put("kept", "1"));
+    // This runs a pgraft command with the survivor's configuration.
     const runOnSurvivor = await localCommandOf(survivor);
     await Promise.all(lostNodes.map((node) => node.kill()));
 
@@ -102,6 +103,7 @@ Deno.test("after the loss of two of three nodes", (t) =>
     });
 
     await step(t, "the lost nodes stay removed, although they are a quorum of the old membership", async () => {
+      // Without the survivor, nothing but their own data tells them of the removal.
       await survivor.kill();
 
       for (const node of lostNodes) {

@@ -51,6 +51,87 @@ interface Impostor extends AsyncDisposable {
   readonly refusals: readonly string[];
 }
 
+/** Gives the cluster a secret as pgraft generates it. Only such a secret is rotated when a member is removed. */
+function writeGeneratedSecret(root: string): Promise<void> {
+  return Deno.writeTextFile(join(root, "secret"), generateClusterSecret());
+}
+
+Deno.test("a removed machine", (t) =>
+  withCluster({ prepare: writeGeneratedSecret }, async (cluster) => {
+    const leader = await cluster.leader();
+    const [other, removed] = cluster.nodes.filter((node) => node !== leader);
+    assert(other && removed);
+    const credentials = await stealCredentials(cluster, removed);
+    const ownIdentity = await identityOf(removed, leader);
+    const otherIdentity = await identityOf(other, leader);
+
+    await step(t, "learns of its removal", async () => {
+      okValue(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
+
+      await untilLogged(removed, MEMBERS.nodeRemoved);
+      assertEquals((await getStatus(removed)).state, "removed");
+    });
+
+    await removed.kill();
+
+    await step(t, "cannot authenticate as itself", async () => {
+      await using impostor = await startImpostor(credentials, ownIdentity);
+
+      await assertAllRequestsRefused(impostor, leader, "removed");
+    });
+
+    await step(t, "cannot authenticate as another member, whose private key it lacks", async () => {
+      await using impostor = await startImpostor(credentials, otherIdentity);
+
+      await assertAllRequestsRefused(impostor, leader, "wrong_key");
+    });
+
+    await step(t, "cannot authenticate as a new node, because the removal has rotated the secret", async () => {
+      // The ID and the incarnation are arbitrary, and belong to no member.
+      await using impostor = await startImpostor(credentials, { id: 777, incarnation: 1, configurationIndex: 0 });
+
+      await assertAllRequestsRefused(impostor, leader, "wrong_secret");
+    });
+
+    await step(t, "has not changed the membership with these attempts", async () => {
+      // The three initial members, less the removed one.
+      assertEquals((await getMembers(leader)).length, 2);
+    });
+  }));
+
+/** Adds node 4, and transfers the leadership to it. */
+async function addNewLeader(cluster: NodeCluster): Promise<ClusterNode> {
+  const member = present(cluster.up()[0], "a running member");
+  const peers = cluster.up().map(({ raft }) => raft).join(",");
+  const newcomer = cluster.add(4, { "cluster-join": peers });
+  await newcomer.ready();
+  await until(async () => {
+    const members = await getMembers(member);
+    assertEquals(members.find(({ id }) => id === newcomer.id)?.role, "voter");
+  }, { what: "the new member votes" });
+  okValue(await member.client.request("POST", "/v1/transfer", { target: newcomer.id }));
+  return newcomer;
+}
+
+Deno.test("a member catches up under a leader that joined while it was down", () =>
+  withCluster({}, async (cluster) => {
+    const absent = cluster.node(3);
+    okValue(await absent.client.put("before", "1"));
+    await absent.kill();
+    const newLeader = await addNewLeader(cluster);
+    okValue(await newLeader.client.put("while", "3 was away"));
+
+    absent.restart();
+    await absent.ready();
+
+    await until(async () => assertEquals(okValue(await absent.client.get("while"))?.value, "3 was away"), {
+      what: "the member has the write that it missed",
+    });
+    assertEquals((await cluster.leader()).id, newLeader.id);
+    // The three initial members and the new leader.
+    assertEquals((await getMembers(absent)).length, 4);
+  }));
+
 async function readKeyPairs({ directory }: ClusterNode): Promise<KeyPair[]> {
   const keys = await Deno.readTextFile(join(directory, "member_keys.json"));
   return JSON.parse(keys).pairs;
@@ -96,7 +177,10 @@ async function startImpostor({ secret, pairs, members }: StolenCredentials, iden
   return { identity, transport, refusals, [Symbol.asyncDispose]: () => transport.stop() };
 }
 
-/** Tries each kind of request that peers make, and asserts that `member` refuses all for `reason`. */
+/**
+ * Tries each kind of request that peers make, and asserts that `member` refuses all for `reason`. Their contents are
+ * arbitrary, because the refusal comes at the handshake.
+ */
 async function assertAllRequestsRefused(impostor: Impostor, member: ClusterNode, reason: string): Promise<void> {
   const { identity: { id, incarnation }, transport, refusals } = impostor;
   const peer = { id: member.id, address: member.raft };
@@ -120,81 +204,3 @@ async function assertAllRequestsRefused(impostor: Impostor, member: ClusterNode,
   const streamRefusal = await until(() => refusals[0] ?? null, { what: "the stream is refused" });
   assertEquals(streamRefusal, reason);
 }
-
-/** Gives the cluster a secret as pgraft generates it. Only such a secret is rotated when a member is removed. */
-function writeGeneratedSecret(root: string): Promise<void> {
-  return Deno.writeTextFile(join(root, "secret"), generateClusterSecret());
-}
-
-Deno.test("a removed machine", (t) =>
-  withCluster({ prepare: writeGeneratedSecret }, async (cluster) => {
-    const leader = await cluster.leader();
-    const [other, removed] = cluster.nodes.filter((node) => node !== leader);
-    assert(other && removed);
-    const credentials = await stealCredentials(cluster, removed);
-    const ownIdentity = await identityOf(removed, leader);
-    const otherIdentity = await identityOf(other, leader);
-
-    await step(t, "learns of its removal", async () => {
-      okValue(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
-
-      await untilLogged(removed, MEMBERS.nodeRemoved);
-      assertEquals((await getStatus(removed)).state, "removed");
-    });
-
-    await removed.kill();
-
-    await step(t, "cannot authenticate as itself", async () => {
-      await using impostor = await startImpostor(credentials, ownIdentity);
-
-      await assertAllRequestsRefused(impostor, leader, "removed");
-    });
-
-    await step(t, "cannot authenticate as another member, whose private key it lacks", async () => {
-      await using impostor = await startImpostor(credentials, otherIdentity);
-
-      await assertAllRequestsRefused(impostor, leader, "wrong_key");
-    });
-
-    await step(t, "cannot authenticate as a new node, because the removal has rotated the secret", async () => {
-      await using impostor = await startImpostor(credentials, { id: 777, incarnation: 1, configurationIndex: 0 });
-
-      await assertAllRequestsRefused(impostor, leader, "wrong_secret");
-    });
-
-    await step(t, "has not changed the membership with these attempts", async () => {
-      assertEquals((await getMembers(leader)).length, 2);
-    });
-  }));
-
-/** Adds node 4, and transfers the leadership to it. */
-async function addNewLeader(cluster: NodeCluster): Promise<ClusterNode> {
-  const member = present(cluster.up()[0], "a running member");
-  const peers = cluster.up().map(({ raft }) => raft).join(",");
-  const newcomer = cluster.add(4, { "cluster-join": peers });
-  await newcomer.ready();
-  await until(async () => {
-    const members = await getMembers(member);
-    assertEquals(members.find(({ id }) => id === newcomer.id)?.role, "voter");
-  }, { what: "the new member votes" });
-  okValue(await member.client.request("POST", "/v1/transfer", { target: newcomer.id }));
-  return newcomer;
-}
-
-Deno.test("a member catches up under a leader that joined while it was down", () =>
-  withCluster({}, async (cluster) => {
-    const absent = cluster.node(3);
-    okValue(await absent.client.put("before", "1"));
-    await absent.kill();
-    const newLeader = await addNewLeader(cluster);
-    okValue(await newLeader.client.put("while", "3 was away"));
-
-    absent.restart();
-    await absent.ready();
-
-    await until(async () => assertEquals(okValue(await absent.client.get("while"))?.value, "3 was away"), {
-      what: "the member has the write that it missed",
-    });
-    assertEquals((await cluster.leader()).id, newLeader.id);
-    assertEquals((await getMembers(absent)).length, 4);
-  }));

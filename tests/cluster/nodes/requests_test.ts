@@ -103,6 +103,7 @@ Deno.test("a node that was killed after being added, before it learned the membe
     assertMatch(node.process().output(), MEMBERS.joining);
     assertEquals(okValue(await node.client.get("a"))?.value, "kept");
     const member = (await getMembers(roles.leader)).find(({ id }) => id === node.id);
+    // The node has joined with the data directory that `writeLogWithTermOnly()` wrote, not with a new one.
     assertEquals(member?.incarnation, INCARNATION);
   }));
 
@@ -183,6 +184,7 @@ async function runLostQuorumSteps(t: Deno.TestContext, cluster: NodeCluster): Pr
   await step(t, "waits for a quorum until its caller hangs up", async () => {
     const caller = new AbortController();
     const outcomes = Promise.allSettled(requestRemovalAndPause({ signal: caller.signal }));
+    // The removal and the pause.
     await untilRequestsInFlight(survivor, 2);
 
     caller.abort();

@@ -2,6 +2,9 @@
  * Tests how `pgraft serve`, started as root, switches to the node's OS user, and which files it trusts before that.
  * `serve --check` does the same and validates the configuration, but starts no node. All tests need root.
  *
+ * Each test gets a fresh `config` and the cluster `secret` that it names. Both belong to root, and the secret has mode
+ * 600. The configuration's `os_user` is the node's user, who therefore cannot read the secret at first.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
@@ -21,6 +24,7 @@ const PGRAFT = [Deno.execPath(), ...RUN_PGRAFT];
 const EXIT_FAILURE = 1;
 const EXIT_INVALID_CONFIGURATION = 2;
 
+/** Any port below 1024. */
 const PRIVILEGED_PORT = 623;
 const LISTEN_ON_PRIVILEGED_PORT = `--api-listen=127.0.0.1:${PRIVILEGED_PORT}`;
 /** A kernel can be set to let everybody bind low ports, as is usual in containers. */
@@ -45,66 +49,9 @@ interface Result {
   readonly output: string;
 }
 
-function withFixture(run: (fixture: Fixture) => Promise<void>): Promise<void> {
-  return withTempDirectory(async (directory) => {
-    const config = join(directory, "pgraft.conf");
-    const secret = join(directory, "secret");
-    const dataDirectory = join(directory, "node");
-    await Deno.chmod(directory, 0o755);
-    await Deno.writeTextFile(secret, crypto.randomUUID(), { mode: 0o600 });
-    await Deno.writeTextFile(
-      config,
-      `[node]
-id = 1
-data_dir = ${dataDirectory}
-[cluster]
-members = 1@127.0.0.1:7400
-secret_file = ${secret}
-[raft]
-listen = 127.0.0.1:7400
-[postgresql]
-os_user = ${NODE_USER?.name}
-`,
-    );
-    await run({ directory, config, secret, dataDirectory });
-  });
-}
-
 /** Defines a test that gets a fresh fixture, and is skipped unless this process is root. */
 function testAsRoot(name: string, run: (fixture: Fixture) => Promise<void>, options = NEEDS_ROOT): void {
   Deno.test(name, options, () => withFixture(run));
-}
-
-async function run(...commandLine: string[]): Promise<Result> {
-  const { code, stdout, stderr } = await tryTool(commandLine);
-  return { code, output: stdout + stderr };
-}
-
-function checkAsRoot(config: string, ...flags: string[]): Promise<Result> {
-  return run(...PGRAFT, "serve", "--check", "--config", config, ...flags);
-}
-
-/** Runs the check in a user namespace, where this process and root's files appear to be the node's user's. */
-function checkAsNodeUser(config: string, ...flags: string[]): Promise<Result> {
-  const asNodeUser = ["unshare", "--user", `--map-user=${NODE_USER?.uid}`];
-  return run(...asNodeUser, ...PGRAFT, "serve", "--check", "--config", config, ...flags);
-}
-
-/** Runs `serve` with certificates that do not exist, so that it exits right after it has switched users. */
-async function serveUntilUserSwitch(config: string): Promise<void> {
-  const missingCertificates = ["--raft-tls-cert=/none", "--raft-tls-key=/none", "--raft-tls-ca=/none"];
-  const { code, output } = await run(...PGRAFT, "serve", "--config", config, ...missingCertificates);
-  assertNotEquals(code, 0, output);
-}
-
-/** Lets the node's user read a file of root's through its group. */
-async function shareWithNodeGroup(path: string): Promise<void> {
-  await Deno.chown(path, ROOT_UID, present(NODE_USER, "the node's user").gid);
-  await Deno.chmod(path, 0o640);
-}
-
-function assertExitCode({ code, output }: Result, expected: number): void {
-  assertEquals(code, expected, output);
 }
 
 testAsRoot("serve --check suggests a command that makes an unreadable secret readable", async ({ config }) => {
@@ -286,3 +233,60 @@ testAsRoot("archive list does not stay root if the configuration is invalid", as
 
   assertMatch(output, /Could not switch from root to the node's OS user.*election_timeout/s);
 });
+
+function withFixture(run: (fixture: Fixture) => Promise<void>): Promise<void> {
+  return withTempDirectory(async (directory) => {
+    const config = join(directory, "pgraft.conf");
+    const secret = join(directory, "secret");
+    const dataDirectory = join(directory, "node");
+    await Deno.chmod(directory, 0o755);
+    await Deno.writeTextFile(secret, crypto.randomUUID(), { mode: 0o600 });
+    await Deno.writeTextFile(
+      config,
+      `[node]
+id = 1
+data_dir = ${dataDirectory}
+[cluster]
+members = 1@127.0.0.1:7400
+secret_file = ${secret}
+[raft]
+listen = 127.0.0.1:7400
+[postgresql]
+os_user = ${NODE_USER?.name}
+`,
+    );
+    await run({ directory, config, secret, dataDirectory });
+  });
+}
+
+async function run(...commandLine: string[]): Promise<Result> {
+  const { code, stdout, stderr } = await tryTool(commandLine);
+  return { code, output: stdout + stderr };
+}
+
+function checkAsRoot(config: string, ...flags: string[]): Promise<Result> {
+  return run(...PGRAFT, "serve", "--check", "--config", config, ...flags);
+}
+
+/** Runs the check in a user namespace, where this process and root's files appear to be the node's user's. */
+function checkAsNodeUser(config: string, ...flags: string[]): Promise<Result> {
+  const asNodeUser = ["unshare", "--user", `--map-user=${NODE_USER?.uid}`];
+  return run(...asNodeUser, ...PGRAFT, "serve", "--check", "--config", config, ...flags);
+}
+
+/** Runs `serve` with certificates that do not exist, so that it exits right after it has switched users. */
+async function serveUntilUserSwitch(config: string): Promise<void> {
+  const missingCertificates = ["--raft-tls-cert=/none", "--raft-tls-key=/none", "--raft-tls-ca=/none"];
+  const { code, output } = await run(...PGRAFT, "serve", "--config", config, ...missingCertificates);
+  assertNotEquals(code, 0, output);
+}
+
+/** Lets the node's user read a file of root's through its group. */
+async function shareWithNodeGroup(path: string): Promise<void> {
+  await Deno.chown(path, ROOT_UID, present(NODE_USER, "the node's user").gid);
+  await Deno.chmod(path, 0o640);
+}
+
+function assertExitCode({ code, output }: Result, expected: number): void {
+  assertEquals(code, expected, output);
+}

@@ -1,6 +1,7 @@
 /**
  * Tests TLS on the HTTP API of a single node, and `pgraft ctl` as its client. A test's steps share the node and run in
- * order. `until()` repeats a function until it no longer throws.
+ * order. `until()` repeats a function until it no longer throws. `issue(name)` writes a certificate with the common
+ * name `name`. The node's token file holds `FIRST_TOKEN` at first.
  *
  * @module
  */
@@ -23,6 +24,10 @@ import { step } from "../../kits/steps.ts";
 
 const FIRST_TOKEN = "an-old-token-of-some-length";
 const SECOND_TOKEN = "a-new-token-of-some-length";
+
+const OK = 200;
+const CREATED = 201;
+const UNAUTHORIZED = 401;
 
 const EXIT_FAILURE = 1;
 /** For a wrong command line or configuration. */
@@ -51,6 +56,141 @@ interface ApiNode {
   /** A copy for `ctl`, because the node's own file belongs to the node's user. */
   readonly ctlTokenFile: string;
 }
+
+/** An open stream of the changes to all keys. */
+interface Watch extends AsyncDisposable {
+  hasSeen(key: string): boolean;
+  hasEnded(): boolean;
+}
+
+Deno.test("an API with TLS", (t) =>
+  withCertificates(async (directory) => {
+    const authority = await makeAuthority(directory);
+    const names = "IP:127.0.0.1";
+    const certificate = await authority.issue("old", { names });
+
+    await withApiNode({ directory, authority, certificate }, async (node) => {
+      const trustCa = ["--ca-file", authority.ca];
+      await using readTokenWatch = await watchKeys(node, await createReadToken(node));
+      await using firstTokenWatch = await watchKeys(node, FIRST_TOKEN);
+
+      await step(t, "accepts the token from its file", async () => {
+        assertEquals(await putKey(node, "before", FIRST_TOKEN), OK);
+      });
+
+      await step(t, "serves its certificate", async () => {
+        assertEquals(await servedCommonName(node, authority), "old");
+      });
+
+      await step(t, "is reached by ctl with the CA's certificate", async () => {
+        await assertCtlSucceeds([...trustCa, "--token-file", node.ctlTokenFile, "--api", node.api, "status"]);
+      });
+
+      await step(t, "is not reached by ctl over plain HTTP", async () => {
+        await assertCtlFails(["--api", node.api, ...QUICK_STATUS], /requires HTTPS; specify --ca-file/);
+      });
+
+      await step(t, "is not trusted by ctl without the CA's certificate", async () => {
+        await assertCtlFails(
+          ["--api", `https://${node.api}`, ...QUICK_STATUS],
+          /the server certificate is not signed by a trusted CA; check --ca-file/,
+        );
+      });
+
+      await step(t, "is not trusted by ctl under a name that its certificate lacks", async () => {
+        await assertCtlFails(
+          [...trustCa, "--api", `localhost:${node.port}`, ...QUICK_STATUS],
+          /the server certificate does not match the host name/,
+        );
+      });
+
+      await step(t, "serves a renewed certificate without a restart", async () => {
+        await replaceFiles(await authority.issue("new", { names }), certificate);
+
+        await until(async () => assertEquals(await servedCommonName(node, authority), "new"), {
+          what: "new connections receive the new certificate",
+        });
+      });
+
+      await step(t, "accepts only the new token once its token file has changed", async () => {
+        await Deno.writeTextFile(node.tokenFile, SECOND_TOKEN);
+
+        await until(async () => assertEquals(await putKey(node, "after", SECOND_TOKEN), OK), {
+          what: "the new token is accepted",
+        });
+        assertEquals(await putKey(node, "never", FIRST_TOKEN), UNAUTHORIZED);
+      });
+
+      await step(t, "has kept the stream of another token open through both changes", async () => {
+        await until(() => assert(readTokenWatch.hasSeen("after")), { what: "the stream has the latest write" });
+      });
+
+      await step(t, "has ended the stream of the replaced token before the next write", async () => {
+        await until(() => assert(firstTokenWatch.hasEnded()), { what: "the stream has ended" });
+
+        assert(!firstTokenWatch.hasSeen("after"));
+      });
+    });
+  }));
+
+Deno.test("with tls_verify_clients, ctl", (t) =>
+  withCertificates(async (directory) => {
+    const authority = await makeAuthority(directory);
+    const certificate = await authority.issue("server", { purposes: "serverAuth" });
+    const clientCertificate = await authority.issue("caller", { purposes: "clientAuth" });
+
+    await withApiNode({ directory, authority, certificate, clientCertificate }, async (node) => {
+      const connection = ["--ca-file", authority.ca, "--api", node.api];
+      const cert = ["--cert-file", clientCertificate.cert];
+      const key = ["--key-file", clientCertificate.key];
+
+      await step(t, "succeeds with a client certificate and a token", async () => {
+        await assertCtlSucceeds([...connection, ...cert, ...key, "status", "--token-file", node.ctlTokenFile]);
+      });
+
+      await step(t, "is unauthorized with a client certificate but no token", async () => {
+        await assertCtlFails([...connection, ...cert, ...key, "status"], /\(unauthorized\)/);
+      });
+
+      await step(t, "cannot connect without a client certificate", async () => {
+        // The failure may be a TLS alert, an EOF or a reset, so only the general message is checked.
+        await assertCtlFails([...connection, ...QUICK_STATUS], /Could not connect to pgraft at/);
+      });
+
+      await step(t, "rejects a client certificate without its key", async () => {
+        await assertCtlFails([...connection, ...cert, "status"], /must be specified together/, EXIT_USAGE);
+      });
+    });
+  }));
+
+Deno.test("a Raft certificate for another host", (t) =>
+  withCertificates(async (directory) => {
+    const authority = await makeAuthority(directory);
+    const { cert, key } = await authority.issue("a", { names: "DNS:a" });
+    const dataDirectory = join(directory, "data");
+    const tlsFlags = [`--raft-tls-cert=${cert}`, `--raft-tls-key=${key}`, `--raft-tls-ca=${authority.ca}`];
+    const serve = [...serveArgs(dataDirectory, freePort()), ...tlsFlags];
+    // The node's Raft address is 127.0.0.1.
+    const wrongHost = /raft\.tls_cert: the certificate in .* is for DNS:a/;
+
+    await t.step("is rejected by serve --check", async () => {
+      const { code, stdout, stderr } = await pgraft(...serve, "--check");
+
+      assertMatch(stdout + stderr, wrongHost);
+      assertEquals(code, EXIT_USAGE);
+    });
+
+    await t.step("is rejected by serve", async () => {
+      const { code, stdout, stderr } = await pgraft(...serve);
+
+      assertMatch(stdout + stderr, wrongHost);
+      assertEquals(code, EXIT_FAILURE);
+    });
+
+    await t.step("has kept both from creating the data directory", async () => {
+      assert(!await pathExists(dataDirectory));
+    });
+  }));
 
 async function createClient({ authority, clientCertificate }: NodeOptions): Promise<Deno.HttpClient> {
   const caCerts = [await Deno.readTextFile(authority.ca)];
@@ -152,20 +292,14 @@ async function createReadToken({ api, client }: ApiNode): Promise<string> {
     headers: { authorization: `Bearer ${FIRST_TOKEN}` },
     body: JSON.stringify({ name: "reader", permission: "read" }),
   });
-  assertEquals(response.status, 201);
+  assertEquals(response.status, CREATED);
   return (await response.json()).token;
-}
-
-/** An open stream of the changes to all keys. */
-interface Watch extends AsyncDisposable {
-  hasSeen(key: string): boolean;
-  hasEnded(): boolean;
 }
 
 async function watchKeys({ api, client }: ApiNode, token: string): Promise<Watch> {
   const headers = { authorization: `Bearer ${token}` };
   const response = await fetch(`https://${api}/v1/watch?from=1`, { client, headers });
-  assertEquals(response.status, 200);
+  assertEquals(response.status, OK);
   const reader = present(response.body, "a body").getReader();
   const decoder = new TextDecoder();
   let text = "";
@@ -186,131 +320,3 @@ async function watchKeys({ api, client }: ApiNode, token: string): Promise<Watch
     },
   };
 }
-
-Deno.test("an API with TLS", (t) =>
-  withCertificates(async (directory) => {
-    const authority = await makeAuthority(directory);
-    const names = "IP:127.0.0.1";
-    const certificate = await authority.issue("old", { names });
-
-    await withApiNode({ directory, authority, certificate }, async (node) => {
-      const trustCa = ["--ca-file", authority.ca];
-      await using readTokenWatch = await watchKeys(node, await createReadToken(node));
-      await using firstTokenWatch = await watchKeys(node, FIRST_TOKEN);
-
-      await step(t, "accepts the token from its file", async () => {
-        assertEquals(await putKey(node, "before", FIRST_TOKEN), 200);
-      });
-
-      await step(t, "serves its certificate", async () => {
-        assertEquals(await servedCommonName(node, authority), "old");
-      });
-
-      await step(t, "is reached by ctl with the CA's certificate", async () => {
-        await assertCtlSucceeds([...trustCa, "--token-file", node.ctlTokenFile, "--api", node.api, "status"]);
-      });
-
-      await step(t, "is not reached by ctl over plain HTTP", async () => {
-        await assertCtlFails(["--api", node.api, ...QUICK_STATUS], /requires HTTPS; specify --ca-file/);
-      });
-
-      await step(t, "is not trusted by ctl without the CA's certificate", async () => {
-        await assertCtlFails(
-          ["--api", `https://${node.api}`, ...QUICK_STATUS],
-          /the server certificate is not signed by a trusted CA; check --ca-file/,
-        );
-      });
-
-      await step(t, "is not trusted by ctl under a name that its certificate lacks", async () => {
-        await assertCtlFails(
-          [...trustCa, "--api", `localhost:${node.port}`, ...QUICK_STATUS],
-          /the server certificate does not match the host name/,
-        );
-      });
-
-      await step(t, "serves a renewed certificate without a restart", async () => {
-        await replaceFiles(await authority.issue("new", { names }), certificate);
-
-        await until(async () => assertEquals(await servedCommonName(node, authority), "new"), {
-          what: "new connections receive the new certificate",
-        });
-      });
-
-      await step(t, "accepts only the new token once its token file has changed", async () => {
-        await Deno.writeTextFile(node.tokenFile, SECOND_TOKEN);
-
-        await until(async () => assertEquals(await putKey(node, "after", SECOND_TOKEN), 200), {
-          what: "the new token is accepted",
-        });
-        assertEquals(await putKey(node, "never", FIRST_TOKEN), 401);
-      });
-
-      await step(t, "has kept the stream of another token open through both changes", async () => {
-        await until(() => assert(readTokenWatch.hasSeen("after")), { what: "the stream has the latest write" });
-      });
-
-      await step(t, "has ended the stream of the replaced token before the next write", async () => {
-        await until(() => assert(firstTokenWatch.hasEnded()), { what: "the stream has ended" });
-
-        assert(!firstTokenWatch.hasSeen("after"));
-      });
-    });
-  }));
-
-Deno.test("with tls_verify_clients, ctl", (t) =>
-  withCertificates(async (directory) => {
-    const authority = await makeAuthority(directory);
-    const certificate = await authority.issue("server", { purposes: "serverAuth" });
-    const clientCertificate = await authority.issue("caller", { purposes: "clientAuth" });
-
-    await withApiNode({ directory, authority, certificate, clientCertificate }, async (node) => {
-      const connection = ["--ca-file", authority.ca, "--api", node.api];
-      const cert = ["--cert-file", clientCertificate.cert];
-      const key = ["--key-file", clientCertificate.key];
-
-      await step(t, "succeeds with a client certificate and a token", async () => {
-        await assertCtlSucceeds([...connection, ...cert, ...key, "status", "--token-file", node.ctlTokenFile]);
-      });
-
-      await step(t, "is unauthorized with a client certificate but no token", async () => {
-        await assertCtlFails([...connection, ...cert, ...key, "status"], /\(unauthorized\)/);
-      });
-
-      await step(t, "cannot connect without a client certificate", async () => {
-        // The failure may be a TLS alert, an EOF or a reset, so only the general message is checked.
-        await assertCtlFails([...connection, ...QUICK_STATUS], /Could not connect to pgraft at/);
-      });
-
-      await step(t, "rejects a client certificate without its key", async () => {
-        await assertCtlFails([...connection, ...cert, "status"], /must be specified together/, EXIT_USAGE);
-      });
-    });
-  }));
-
-Deno.test("a Raft certificate for another host", (t) =>
-  withCertificates(async (directory) => {
-    const authority = await makeAuthority(directory);
-    const { cert, key } = await authority.issue("a", { names: "DNS:a" });
-    const dataDirectory = join(directory, "data");
-    const tlsFlags = [`--raft-tls-cert=${cert}`, `--raft-tls-key=${key}`, `--raft-tls-ca=${authority.ca}`];
-    const serve = [...serveArgs(dataDirectory, freePort()), ...tlsFlags];
-    const wrongHost = /raft\.tls_cert: the certificate in .* is for DNS:a/;
-
-    await t.step("is rejected by serve --check", async () => {
-      const { code, stdout, stderr } = await pgraft(...serve, "--check");
-
-      assertMatch(stdout + stderr, wrongHost);
-      assertEquals(code, EXIT_USAGE);
-    });
-
-    await t.step("is rejected by serve", async () => {
-      const { code, stdout, stderr } = await pgraft(...serve);
-
-      assertMatch(stdout + stderr, wrongHost);
-      assertEquals(code, EXIT_FAILURE);
-    });
-
-    await t.step("has kept both from creating the data directory", async () => {
-      assert(!await pathExists(dataDirectory));
-    });
-  }));

@@ -235,6 +235,7 @@ Deno.test("verifyTls() rejects an intermediate CA without its root in PostgreSQL
     await assertRejects(() => verify({ section: "postgresql", ...leaf, ca: intermediate }), TlsError, "not trusted");
   }));
 
+/** A `TlsStore`, which holds the certificates that a node uses now, and reloads their files when it is polled. */
 interface ObservedStore extends AsyncDisposable {
   readonly store: TlsStore;
   /** Returns how often the store has announced new certificates. */
@@ -279,6 +280,7 @@ Deno.test("TlsStore does not load changed files at the first poll", () =>
   withFixture(async ({ trusted, good }) => {
     await using observed = await openObservedStore(good, trusted);
     const before = observed.store.current();
+    // This overwrites the files of `good`, which the store watches.
     await replaceFiles(await trusted.issue("next"), good);
 
     await observed.store.poll();
@@ -330,6 +332,7 @@ Deno.test("TlsStore logs an error for an expired certificate instead of failing 
     assertMatch(observed.logLines().join("\n"), /^error .* code=certificate_not_valid .* expired on .*$/);
   }));
 
+/** Arbitrary, but longer than `CA_DAYS`. */
 const LEAF_DAYS = 50;
 
 /**

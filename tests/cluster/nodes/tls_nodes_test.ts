@@ -109,6 +109,7 @@ Deno.test("a peer port with TLS", (t) =>
 
         const status = await requestChallenge(cluster.node(1), "https", { caCerts, ...certificate });
 
+        // A challenge comes in a header, so the response has no content.
         assertEquals(status, 204);
       });
 
@@ -168,6 +169,7 @@ Deno.test("a server with a certificate from a public CA", (t) =>
       const node1 = cluster.node(1);
       const { raft: addressOfNode3 } = cluster.node(3);
       await cluster.node(3).kill();
+      // Node 1 keeps trying to reconnect to node 3, and so reaches this server.
       await using server = await startServer(addressOfNode3, certificate);
 
       await step(t, "is not trusted in the place of a peer", async () => {
@@ -223,6 +225,7 @@ Deno.test("when the nodes' certificates expire", (t) =>
 
       await step(t, "every node loads a renewed certificate without a restart", async () => {
         for (const { id } of cluster.nodes) {
+          // The new certificates are valid for a day.
           await replaceFiles(await authority.issue(`node${id}new`), filesOf(directory, id));
         }
 

@@ -2,6 +2,9 @@
  * Tests two Raft transports in this process, with matching and mismatched TLS settings. Each opens a stream of Raft
  * messages to the other, and serves calls (one request, one response) and downloads.
  *
+ * `call()` returns the peer's echo of the bytes that it sends, and `download()` the size of what it has received. The
+ * certificate of node N is valid for 127.0.0.1 and for `nodeN.invalid`, which no DNS server resolves.
+ *
  * @module
  */
 import { assert, assertEquals, assertRejects } from "@std/assert";
@@ -28,6 +31,78 @@ interface Peer {
 
 /** The name of the CA that a peer trusts and has its certificate from, or that the peer uses no TLS. */
 type Security = "our CA" | "another CA" | "no TLS";
+
+Deno.test("peers with the same CA call each other", () =>
+  withPeers({ node1: "our CA", node2: "our CA" }, async (node1, node2) => {
+    await untilConnected(node1, node2);
+
+    assertEquals(await call(node1, node2, [1, 2, 3]), [1, 2, 3]);
+    assertEquals(await call(node2, node1, [1, 2, 3]), [1, 2, 3]);
+  }));
+
+Deno.test("a download over TLS arrives whole", () =>
+  withPeers({ node1: "our CA", node2: "our CA" }, async (node1, node2) => {
+    await untilConnected(node1, node2);
+
+    assertEquals(await download(node1, node2), DOWNLOAD_BYTES);
+  }));
+
+Deno.test("a call without TLS fails with a hint that the port expects TLS", () =>
+  withPeers({ node1: "no TLS", node2: "our CA" }, async (node1, node2) => {
+    await assertRejects(() => call(node1, node2, [], node2.id), HandshakeRefusedError, "that port expects TLS");
+  }));
+
+for (const security of ["another CA", "no TLS"] as const) {
+  Deno.test(`a peer with ${security} is refused as untrusted, which is reported only once`, () =>
+    withPeers({ node1: "our CA", node2: security }, async (node1, node2) => {
+      await until(() => assert(node1.refusals.length > 0), { what: "the refusal of the stream is reported" });
+
+      const error = await assertRejects(() => call(node1, node2, [], node2.id), HandshakeRefusedError);
+
+      assertEquals(error.reason, "untrusted");
+      assertEquals(node1.refusals, ["untrusted"]);
+      assert(!hasStreamsBothWays(node1));
+      assert(!hasStreamsBothWays(node2));
+    }));
+}
+
+/** Pretends that DNS fails, and that every name last resolved to a dead address and to the peers' real one. */
+function failDns(): Disposable {
+  const { fallbackFor } = PEER_ADDRESSES;
+  const deadAddress = "127.0.0.2";
+  PEER_ADDRESSES.fallbackFor = (host) => Promise.resolve(host === HOST ? [] : [deadAddress, HOST]);
+  return { [Symbol.dispose]: () => void (PEER_ADDRESSES.fallbackFor = fallbackFor) };
+}
+
+/** Connections to a last known address go through a local relay, which listens until the process exits. */
+const LEAKS_RELAY = { sanitizeOps: false, sanitizeResources: false };
+
+Deno.test("while DNS fails, a peer without TLS is reached at its last known address", LEAKS_RELAY, async () => {
+  using _outage = failDns();
+  await withPeers({ node1: "no TLS", node2: "no TLS" }, async (node1, node2) => {
+    assertEquals(await download(node1, node2, "node2.invalid"), DOWNLOAD_BYTES);
+  });
+});
+
+Deno.test("while DNS fails, a peer with TLS is reached at its last known address", LEAKS_RELAY, async () => {
+  using _outage = failDns();
+  await withPeers({ node1: "our CA", node2: "our CA" }, async (node1, node2) => {
+    assertEquals(await download(node1, node2, "node2.invalid"), DOWNLOAD_BYTES);
+  });
+});
+
+Deno.test("while DNS fails, a peer's certificate must still match the host name", LEAKS_RELAY, async () => {
+  using _outage = failDns();
+  await withPeers({ node1: "our CA", node2: "our CA" }, async (node1, node2) => {
+    // A connection under the right name must not be reused for the wrong one.
+    await download(node1, node2, "node2.invalid");
+
+    // This reaches node 2, whose certificate lacks the name of node 1.
+    const error = await assertRejects(() => download(node1, node2, "node1.invalid"), HandshakeRefusedError);
+
+    assertEquals(error.reason, "untrusted");
+  });
+});
 
 /** Returns the content of a download: chunks that are each filled with their own index. */
 function numberedChunks(): ReadableStream<Uint8Array<ArrayBuffer>> {
@@ -121,74 +196,3 @@ async function download({ transport }: Peer, source: Peer, host = HOST): Promise
   }
   return size;
 }
-
-Deno.test("peers with the same CA call each other", () =>
-  withPeers({ node1: "our CA", node2: "our CA" }, async (node1, node2) => {
-    await untilConnected(node1, node2);
-
-    assertEquals(await call(node1, node2, [1, 2, 3]), [1, 2, 3]);
-    assertEquals(await call(node2, node1, [1, 2, 3]), [1, 2, 3]);
-  }));
-
-Deno.test("a download over TLS arrives whole", () =>
-  withPeers({ node1: "our CA", node2: "our CA" }, async (node1, node2) => {
-    await untilConnected(node1, node2);
-
-    assertEquals(await download(node1, node2), DOWNLOAD_BYTES);
-  }));
-
-Deno.test("a call without TLS fails with a hint that the port expects TLS", () =>
-  withPeers({ node1: "no TLS", node2: "our CA" }, async (node1, node2) => {
-    await assertRejects(() => call(node1, node2, [], node2.id), HandshakeRefusedError, "that port expects TLS");
-  }));
-
-for (const security of ["another CA", "no TLS"] as const) {
-  Deno.test(`a peer with ${security} is refused as untrusted, which is reported only once`, () =>
-    withPeers({ node1: "our CA", node2: security }, async (node1, node2) => {
-      await until(() => assert(node1.refusals.length > 0), { what: "the refusal of the stream is reported" });
-
-      const error = await assertRejects(() => call(node1, node2, [], node2.id), HandshakeRefusedError);
-
-      assertEquals(error.reason, "untrusted");
-      assertEquals(node1.refusals, ["untrusted"]);
-      assert(!hasStreamsBothWays(node1));
-      assert(!hasStreamsBothWays(node2));
-    }));
-}
-
-/** Pretends that DNS fails, and that every name last resolved to a dead address and to the peers' real one. */
-function failDns(): Disposable {
-  const { fallbackFor } = PEER_ADDRESSES;
-  const deadAddress = "127.0.0.2";
-  PEER_ADDRESSES.fallbackFor = (host) => Promise.resolve(host === HOST ? [] : [deadAddress, HOST]);
-  return { [Symbol.dispose]: () => void (PEER_ADDRESSES.fallbackFor = fallbackFor) };
-}
-
-/** Connections to a last known address go through a local relay, which listens until the process exits. */
-const LEAKS_RELAY = { sanitizeOps: false, sanitizeResources: false };
-
-Deno.test("while DNS fails, a peer without TLS is reached at its last known address", LEAKS_RELAY, async () => {
-  using _outage = failDns();
-  await withPeers({ node1: "no TLS", node2: "no TLS" }, async (node1, node2) => {
-    assertEquals(await download(node1, node2, "node2.invalid"), DOWNLOAD_BYTES);
-  });
-});
-
-Deno.test("while DNS fails, a peer with TLS is reached at its last known address", LEAKS_RELAY, async () => {
-  using _outage = failDns();
-  await withPeers({ node1: "our CA", node2: "our CA" }, async (node1, node2) => {
-    assertEquals(await download(node1, node2, "node2.invalid"), DOWNLOAD_BYTES);
-  });
-});
-
-Deno.test("while DNS fails, a peer's certificate must still match the host name", LEAKS_RELAY, async () => {
-  using _outage = failDns();
-  await withPeers({ node1: "our CA", node2: "our CA" }, async (node1, node2) => {
-    // A connection under the right name must not be reused for the wrong one.
-    await download(node1, node2, "node2.invalid");
-
-    const error = await assertRejects(() => download(node1, node2, "node1.invalid"), HandshakeRefusedError);
-
-    assertEquals(error.reason, "untrusted");
-  });
-});

@@ -143,6 +143,7 @@ Deno.test("a node that was down during a revocation", (t) =>
 
       const statuses = await tryCredentials(node, revokedToken, revokedLink);
 
+      // The node cannot tell what was revoked while it was down, so it neither accepts nor rejects them.
       assertEquals(statuses, allAttempts(UNAVAILABLE));
     });
 

@@ -12,6 +12,7 @@ import { parseHostPort, present } from "../../../base/mod.ts";
 import { type ClusterNode, okValue, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";
 
+/** The one request that needs no authentication. */
 const GET_CHALLENGE = "GET /raft/v1/challenge";
 
 /** A download, a membership change, a bootstrap, and the two ways to exchange Raft messages. */
@@ -75,6 +76,7 @@ Deno.test("a node that bootstraps alone without a secret", (t) =>
     });
 
     await t.step("rejects a web page that reaches it by DNS rebinding", async () => {
+      // Such a request has the page's own host name. The status 421 is Misdirected Request.
       const response = await sendRawRequest(node, GET_CHALLENGE, { host: `evil.example:${peerPortOf(node)}` });
 
       assertMatch(response, /^HTTP\/1\.1 421 /);

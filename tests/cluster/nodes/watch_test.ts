@@ -12,6 +12,7 @@ import { present } from "../../../base/mod.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { step } from "../../kits/steps.ts";
 
+/** Arbitrary: the writes take turns at this many keys. */
 const KEY_COUNT = 7;
 const RECONNECT_PAUSE_MS = 20;
 const GONE = 410;
@@ -27,20 +28,6 @@ interface StreamEvent {
 interface CompactedError {
   readonly code: string;
   readonly oldest_revision: number;
-}
-
-/** Yields the server-sent events of a response. It reads only while the caller asks for the next event. */
-async function* eventsOf(response: Response): AsyncGenerator<StreamEvent> {
-  const decoder = new TextDecoder();
-  let rest = "";
-  for await (const bytes of present(response.body, "a body")) {
-    const events = (rest + decoder.decode(bytes, { stream: true })).split("\n\n");
-    rest = events.pop() ?? "";
-    for (const event of events) {
-      const field = (name: string): string | undefined => new RegExp(`^${name}:(.*)$`, "m").exec(event)?.[1];
-      yield { kind: field("event"), id: field("id"), data: field("data") ?? "" };
-    }
-  }
 }
 
 /** A watcher that reconnects to the next node after a failure, and resumes after the last event that it received. */
@@ -87,28 +74,6 @@ class Watcher implements AsyncDisposable {
   }
 }
 
-/** Makes `count` writes, in turn through each running node. An idempotency key makes the retries of each safe. */
-async function write(cluster: NodeCluster, count: number): Promise<void> {
-  for (let n = 0; n < count; n++) {
-    const unique = crypto.randomUUID();
-    await until(async () => {
-      const nodes = cluster.up();
-      const { client } = present(nodes[n % nodes.length], "a running node");
-      okValue(await client.put(`key${n % KEY_COUNT}`, unique, { idempotencyKey: unique, timeoutMs: 2000 }));
-    }, { what: `write ${n} is acknowledged` });
-  }
-}
-
-async function newestRevision(cluster: NodeCluster): Promise<number> {
-  const { client } = await cluster.leader();
-  return (await client.read<{ revision: number }>("/v1/kv?limit=0")).revision;
-}
-
-/** Returns 1, 2, 3 and so on. */
-function revisionsUpTo(last: number): number[] {
-  return Array.from({ length: last }, (_, index) => index + 1);
-}
-
 /** Makes 100 writes: some while a leader is dead, and some while another is frozen. */
 async function writeThroughLeaderFaults(cluster: NodeCluster): Promise<void> {
   await write(cluster, 30);
@@ -134,6 +99,7 @@ Deno.test("while leaders are killed and frozen, watchers that started on differe
 
     await step(t, "receive every revision once and in order", async () => {
       const newest = await newestRevision(cluster);
+      // `writeThroughLeaderFaults()` has made 100 writes.
       assertGreaterOrEqual(newest, 100);
 
       for (const watcher of watchers) {
@@ -181,6 +147,7 @@ Deno.test("a node that has installed a snapshot reports the revisions that it mi
     const error = await untilWatchRefused(follower, firstMissedRevision);
     assertEquals(error.code, "compacted");
     assertGreater(error.oldest_revision, firstMissedRevision);
+    // A node that keeps no revision at all reports the next one as its oldest.
     assert(error.oldest_revision <= await newestRevision(cluster) + 1);
   }));
 
@@ -212,6 +179,43 @@ Deno.test("a watcher that has fallen too far behind", (t) =>
 
       assertEquals(lastEvent.kind, "compacted");
       assertEquals(error.code, "compacted");
+      // The watcher has received revisions 1 to `revisions.length`, so it needs the one after that.
       assertGreater(error.oldest_revision, revisions.length + 1);
     });
   }));
+
+/** Yields the server-sent events of a response. It reads only while the caller asks for the next event. */
+async function* eventsOf(response: Response): AsyncGenerator<StreamEvent> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  for await (const bytes of present(response.body, "a body")) {
+    const events = (rest + decoder.decode(bytes, { stream: true })).split("\n\n");
+    rest = events.pop() ?? "";
+    for (const event of events) {
+      const field = (name: string): string | undefined => new RegExp(`^${name}:(.*)$`, "m").exec(event)?.[1];
+      yield { kind: field("event"), id: field("id"), data: field("data") ?? "" };
+    }
+  }
+}
+
+/** Makes `count` writes, in turn through each running node. An idempotency key makes the retries of each safe. */
+async function write(cluster: NodeCluster, count: number): Promise<void> {
+  for (let n = 0; n < count; n++) {
+    const unique = crypto.randomUUID();
+    await until(async () => {
+      const nodes = cluster.up();
+      const { client } = present(nodes[n % nodes.length], "a running node");
+      okValue(await client.put(`key${n % KEY_COUNT}`, unique, { idempotencyKey: unique, timeoutMs: 2000 }));
+    }, { what: `write ${n} is acknowledged` });
+  }
+}
+
+async function newestRevision(cluster: NodeCluster): Promise<number> {
+  const { client } = await cluster.leader();
+  return (await client.read<{ revision: number }>("/v1/kv?limit=0")).revision;
+}
+
+/** Returns 1, 2, 3 and so on. */
+function revisionsUpTo(last: number): number[] {
+  return Array.from({ length: last }, (_, index) => index + 1);
+}

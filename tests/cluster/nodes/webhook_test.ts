@@ -2,7 +2,8 @@
  * Tests webhook notifications by following docs/operate/monitoring.md, from which `docBlock()` reads its scripts.
  *
  * The cluster "shop" has PostgreSQL on three nodes: ash (the first primary), birch and cedar. The steps share it and
- * run in order, and each starts from the state that the previous one has left.
+ * run in order, and each starts from the state that the previous one has left. They are in the `run…Steps()`
+ * functions, which the test at the end of this file calls.
  *
  * @module
  */
@@ -141,6 +142,7 @@ function assertOmits(text: string, ...secrets: string[]): void {
 /** Sets the webhook, lets cedar join, and returns the secret with which messages are signed. */
 async function runSetupSteps(t: Deno.TestContext, { webhook, ash, cedar }: Fixture): Promise<string> {
   await step(t, "a URL with another scheme is refused without being printed", async () => {
+    // With the shell's `!`, the script succeeds only if the command fails.
     const output = await ash.run(`! pgraft ctl config webhook set ftp://host/${URL_KEY}`);
 
     assertMatch(output, /must begin with https/);
@@ -209,8 +211,10 @@ async function runOutageSteps(t: Deno.TestContext, { webhook, ash, birch, cedar 
   });
 
   await step(t, "the undelivered message is sent again, with the same ID, once there is a quorum", async () => {
+    // Ash and cedar are two of three.
     ash.start();
 
+    // This is the message that the webhook left unanswered at the switchover.
     const retried = await webhook.untilReceived(/after a switchover/);
 
     assertEquals(retried.body, undelivered.body);
