@@ -4,6 +4,7 @@
  * A finding is something that pgraft has diagnosed, often with a command that fixes it. Findings of the severity
  * `problem` are the serious ones. ctl connects to the standby `local`, and `remote` is the other standby.
  * `untilOutput()` repeats a command until regular expressions match its output, followed by `exit CODE`.
+ * `untilSuccess()` repeats one until it exits with 0, and `untilProblems()` waits until just the given problems exist.
  *
  * The groups of steps at the end of this file share one cluster and run in order, as do the steps within a group.
  *
@@ -74,6 +75,7 @@ async function runDoctorSteps(t: Deno.TestContext, fixture: Fixture): Promise<vo
   });
 
   await step(t, "doctor --strict fails for warnings, within 80 columns", async () => {
+    // The cluster's `TRUST_RULE` causes the warning about hba, and the forgotten slot that about slots.
     const rows = [/nodes +ok\nreachability +ok/, /clocks +ok/, /hba +warning/, /slots +warning/];
 
     assertFits80Columns(await untilOutput(fixture, "health doctor --strict", ...rows, /exit 1$/));
@@ -86,6 +88,7 @@ async function runDoctorSteps(t: Deno.TestContext, fixture: Fixture): Promise<vo
 
     await runSuggested(primary, commands.filter((command) => command.startsWith("pgraft ctl sql query")).join("\n"));
 
+    // The role's setting is reported in the row `database`.
     await untilOutput(fixture, "health doctor", /slots +ok/, /database +ok/);
   });
 }
@@ -222,6 +225,7 @@ async function runDeadPrimarySteps(t: Deno.TestContext, fixture: Fixture): Promi
       until(async () => {
         const [unreachable] = await untilProblems(fixture, [{ code: "node_unreachable", node: primary }, PAUSED]);
 
+        // Failover is paused, so writes stay stopped. Each standby has a finding with the code `server`.
         assertEquals(unreachable?.consequences.map(({ code }) => code), ["not_writable", "server", "server"]);
       }, { what: "the dead primary has its consequences" }),
   );
@@ -279,6 +283,7 @@ async function runSupportReportSteps(t: Deno.TestContext, fixture: Fixture): Pro
   await step(t, "contains no secret", async () => {
     const { secret: clusterSecret } = await ctlJson<{ secret: string }>(fixture, "token secret show");
 
+    // The last is how every SCRAM password verifier begins.
     for (const secret of ["hunter2", clusterSecret, local.agent.token, "SCRAM-SHA-256$"]) {
       assert(!report.includes(secret), secret);
     }
@@ -289,6 +294,7 @@ async function runSupportReportSteps(t: Deno.TestContext, fixture: Fixture): Pro
   });
 
   await step(t, "has the primary's probes of the Raft and PostgreSQL ports of both other nodes", () => {
+    // Two ports on each of two nodes.
     assertEquals(JSON.parse(report).parts.members[primary.id].links.length, 4);
   });
 }
@@ -301,6 +307,7 @@ async function runNodeLossSteps(t: Deno.TestContext, fixture: Fixture): Promise<
   await step(t, "a command that needs a dead standby fails and names it", async () => {
     await remote.kill();
 
+    // The process ID 1 is arbitrary.
     const aboutRemote = [`logs ${remote.id}`, `database session cancel ${remote.id} 1 --yes`];
     const aboutAllNodes = ["database session list", "replication slots", "health doctor"];
     for (const line of [...aboutRemote, ...aboutAllNodes]) {

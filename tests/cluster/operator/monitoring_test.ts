@@ -66,12 +66,14 @@ const STEPS: Readonly<Record<string, Step>> = {
   },
 
   "the metrics describe a healthy primary with two standbys": async (_cluster, { shows }) => {
+    // Each of the three nodes reports 1. Each standby is a candidate, and has an active slot on the primary.
     await shows("sum(pgraft_cluster_writable) == 3");
     await shows("min(pgraft_cluster_failover_candidates) == 2");
     await shows("sum(pgraft_postgresql_slot_active) == 2");
   },
 
   "each node reports the free space of its three directories": async (_cluster, { shows }) => {
+    // Three nodes, each with the directories of pgraft, of PostgreSQL and of its WAL.
     await shows("count(0 < pgraft_disk_free_bytes < pgraft_disk_size_bytes) == 9");
   },
 
@@ -105,6 +107,7 @@ const STEPS: Readonly<Record<string, Step>> = {
     await shows(firing("NoSpareNode"));
     // The epoch grows whenever a primary is appointed.
     await shows(`pgraft_postgresql_epoch > ${epoch}`);
+    // One of the two standbys has become the primary.
     await shows("max(pgraft_cluster_failover_candidates) == 1");
   },
 

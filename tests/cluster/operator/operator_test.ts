@@ -1,6 +1,7 @@
 /**
  * Runs the steps for `pgraft ctl`, and for the APIs that imitate Patroni and ramd (the failover daemon that pgraft
  * replaces). They share one cluster of three nodes and run in order. ramd's come last, because they remove a node.
+ * The steps are in `commands.ts`, `patroni_api.ts` and `ramd_api.ts`.
  *
  * @module
  */
