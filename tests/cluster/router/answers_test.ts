@@ -2,6 +2,10 @@
 //
 // A router is pgraft's proxy in front of PostgreSQL. Each node has one. A standalone router is a process of its own,
 // which gets its routes from the nodes' API with a token. The steps share a cluster of three nodes and run in order.
+// Their names are in the test at the end of this file.
+//
+// `startStandaloneRouter(cluster, name)` creates the token `name` for the router, and stores it in `name.token`.
+// `cluster.settled()` waits until there is a primary and all standbys stream.
 
 import { assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
@@ -16,9 +20,11 @@ import { openTestSession, OVER_TLS, withSessionCluster } from "../../kits/postgr
 import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 import { ROUTER } from "../../wording/patterns/router.ts";
 
+/** The SQLSTATE that tells a client to try again later. */
 const CANNOT_CONNECT_NOW = "57P03";
 /** How many logins a router runs at once. */
 const MAX_LOGINS = 8;
+/** One client address may use half of the logins, so this many take all of the test's share. */
 const BLOCKED_LOGINS = MAX_LOGINS / 2;
 
 async function keepsSessionsWithNewToken(cluster: PgCluster): Promise<void> {
@@ -81,6 +87,7 @@ async function reportsLoginTimeoutAsTemporary(cluster: PgCluster): Promise<void>
   const { primary } = await cluster.settled();
   await using _blocked = await blockLoginsTo(primary, "slow");
 
+  // This login waits too, until the router gives up on it (see `FLAGS`).
   const login = openTestSession(primary.router.readWrite, { database: "slow", ...OVER_TLS });
   const sqlState = await login.catch(({ code }) => code);
 
@@ -124,7 +131,8 @@ async function hidesUnconfirmedCommit(cluster: PgCluster, signal: "SIGINT" | "SI
 }
 
 async function keepsSessionsWhileAllNodesRestart(cluster: PgCluster): Promise<void> {
-  // A primary is stopped if its pgraft is down for three election timeouts (R8). This makes them outlast the outage.
+  // A primary is stopped if its pgraft is down for three election timeouts (rule R8 in docs/internals/rules.md).
+  // This makes that 30 s, which outlasts the outage of 6 s below.
   await runCtl(cluster, "config set raft.election_timeout=10s");
   await cluster.settled();
   await using router = await startStandaloneRouter(cluster, "alone");

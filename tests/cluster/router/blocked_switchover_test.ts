@@ -1,5 +1,6 @@
 // No client may block a switchover. Each step connects stuck clients, both directly and through the router (pgraft's
 // proxy), and then switches over. The steps share a cluster of three nodes, and each leaves it with a new primary.
+// An epoch is the term of one primary: `untilWritable(epoch)` waits for the primary of a later one.
 
 import { assert } from "@std/assert";
 import { print } from "../../kits/base/print.ts";
@@ -88,6 +89,7 @@ async function switchesOverDespite(cluster: PgCluster, stuck: StuckClient): Prom
 }
 
 const OPTIONS = {
+  // This admits the client that streams WAL.
   hba: ["host replication postgres 127.0.0.1/32 trust"],
   // PostgreSQL itself then never cancels a reader that blocks replay.
   parameters: { max_standby_streaming_delay: "-1" },

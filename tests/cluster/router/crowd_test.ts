@@ -1,5 +1,7 @@
 // Before a switchover, a router (pgraft's proxy) with many sessions saves the state of the idle ones and closes their
-// backends, while the clients stay connected (R36). The steps follow one switchover, and run in order.
+// backends, while the clients stay connected. The steps follow one switchover, and run in order.
+//
+// Rule R36 in docs/internals/rules.md: the router restores such a session by a new login with the client's credentials.
 
 import { assertEquals } from "@std/assert";
 import { forEachInParallel, numbersBetween, present } from "../../../base/mod.ts";
@@ -42,12 +44,12 @@ async function assertHasOwnState({ number, connection }: NumberedSession): Promi
 
 Deno.test("a router with many idle sessions", (t) =>
   withPgCluster({ flags: FLAGS }, async (cluster) => {
-    // The epoch grows with each change of primary.
+    // The epoch grows with each change of primary. `untilWritable(epoch)` waits for the primary of a later one.
     const { primary, epoch } = await cluster.settled();
     using stack = new DisposableStack();
     const idleSessions = await openIdleSessions(cluster, stack);
 
-    // The switchover stays pending until this transaction commits.
+    // The switchover stays pending until this transaction commits. Every test cluster has the table `ledger`.
     using blocker = await connectToRouter(cluster);
     await blocker.query("begin; insert into ledger values (1, 1)");
     const switchover = post(primary, "/v1/switchover", {});
@@ -60,6 +62,7 @@ Deno.test("a router with many idle sessions", (t) =>
       ["restores a session on the old primary if its client wakes up before the switchover", async () => {
         await assertHasOwnState(present(idleSessions[0], "an idle session"));
 
+        // The primary has not changed yet.
         assertEquals((await cluster.untilWritable()).epoch, epoch);
       }],
 
