@@ -52,10 +52,12 @@ Deno.test("a standalone router that delays a switchover", (t) =>
     const { primary, epoch } = await cluster.settled();
     const { token } = JSON.parse(await runCtl(cluster, "token create stuck --permission route --json"));
     await untilTrue("the token is accepted", () => pollAsStuckRouter(primary, token));
+    // Not awaited: it stays blocked until the second step.
     const switchover = tryCtl(cluster, "switchover --yes");
 
     await runSteps(t, cluster, [
       ["is reported with its address and its token's name", async () => {
+        // The status names the router once the switchover has waited for 10 seconds.
         const findings = await until(async () => {
           // The cluster waits only for a router that keeps polling.
           await pollAsStuckRouter(primary, token);

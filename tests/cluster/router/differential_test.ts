@@ -40,6 +40,8 @@ const CONVERSATIONS_AT_ONCE = 10;
 const MAX_ACTIONS_BEFORE_SWITCHOVER = 40;
 const ACTIONS_AFTER_SWITCHOVER = 20;
 const MAX_PIPELINE_LENGTH = 6;
+/** The probabilities of the fuzzer's choices. They only set the mix of requests; no expectation depends on them. */
+const CHANCE = { commonAction: 0.88, prepareBySql: 0.3, prepareStaleAgain: 0.9, endConversation: 0.2 };
 
 /** Each conversation's own tables. Requests write to `log`. Schema changes alter `shape`, and count in `versions`. */
 const TABLES = `create table log (id int primary key, note text); create table versions (n int primary key);
@@ -60,6 +62,7 @@ const SHAPE_SQL = [
   "select * from shape where id <> $1 order by id",
   "select id from shape where a <> $1 order by id",
 ];
+/** It sleeps for ten minutes, so it ends only by a cancel. */
 const BLOCKING_SQL = "insert into log select 0 from pg_sleep(600)";
 
 /** Something that a client does. */
@@ -108,7 +111,7 @@ async function copyIn(conversation: Conversation): Promise<void> {
 /** Replaces a statement that reads `shape`, by a Parse message or by PREPARE. */
 async function prepareRead(conversation: Conversation, name = pick(conversation.random, SHAPE_NAMES)): Promise<void> {
   const sql = pick(conversation.random, SHAPE_SQL);
-  const isBySql = name !== UNNAMED && chance(conversation.random, 0.3);
+  const isBySql = name !== UNNAMED && chance(conversation.random, CHANCE.prepareBySql);
   const prepare = isBySql ? query(`prepare ${name} as ${sql}`) : parse(name, sql) + describe(name) + SYNC;
   await send(conversation, close(name) + SYNC, prepare);
 }
@@ -127,7 +130,7 @@ async function useRead(conversation: Conversation, name = pick(conversation.rand
 
   // Only the subject's transaction may have failed. This makes both fail, so that they are alike again.
   await send(conversation, query("select 1 / 0"), query("rollback"));
-  if (chance(random, 0.9)) await prepareRead(conversation, name);
+  if (chance(random, CHANCE.prepareStaleAgain)) await prepareRead(conversation, name);
 }
 
 /** Alters `shape` on both sides. The version makes it harmless to repeat a change whose outcome is unknown. */
@@ -173,6 +176,7 @@ async function cancel(conversation: Conversation, { isPaused } = { isPaused: fal
 /** Ends a conversation: it asks for more than the sockets hold, closes its sending side, and reads slowly. */
 async function halfClose(conversation: Conversation): Promise<void> {
   const { random, subject, reference } = conversation;
+  // The result has 5 to 12.5 MB.
   const largeQuery = `select repeat('x', 50000) from generate_series(1, ${100 + randomBelow(random, 150)})`;
   // A round trip before each read serves as a short pause.
   subject.beforeRead = () => reference.queryInOtherSession("select");
@@ -201,7 +205,7 @@ const RARE_ACTIONS: readonly Action[] = [
 
 function runRandomAction(conversation: Conversation): Promise<unknown> {
   const { random } = conversation;
-  const action = pick(random, chance(random, 0.88) ? COMMON_ACTIONS : RARE_ACTIONS);
+  const action = pick(random, chance(random, CHANCE.commonAction) ? COMMON_ACTIONS : RARE_ACTIONS);
   return action(conversation);
 }
 
@@ -249,6 +253,7 @@ const CHANGE_SCHEMA_AFTER_INSPECTION: Plan = {
     await conversation.subject.queryInOtherSession("begin");
   },
   async during(conversation, switchover): Promise<void> {
+    // The router's own queries name pg_catalog.
     const isInspected = (): Promise<boolean> =>
       backendMatches(conversation, conversation.subject, "state = 'idle' and query ~ 'pg_catalog'");
     await untilTrue("the session is inspected", async () => switchover.isOver || await isInspected());
@@ -319,8 +324,8 @@ class Fuzzer {
     await this.#forEachAlive(async (conversation) => {
       await runRandomActions(conversation, ACTIONS_AFTER_SWITCHOVER);
       if (await conversation.hasMoved()) this.counts.sessionsMoved += 1;
-      // A fifth of the conversations make room for new ones.
-      if (isLast || chance(conversation.random, 0.2)) await halfClose(conversation);
+      // Some conversations end, which makes room for new ones.
+      if (isLast || chance(conversation.random, CHANCE.endConversation)) await halfClose(conversation);
     });
     for (const conversation of this.#open) if (!this.#isAlive(conversation)) await this.#finish(conversation);
   }

@@ -9,11 +9,12 @@ import { openTestSession, withSessionCluster } from "../../kits/postgres/session
 const MAX_CONNECTIONS = 10;
 const FLAGS = { "router-max-connections": `${MAX_CONNECTIONS}` };
 /**
- * Connections that have sent no startup packet have limits of their own. This many exceed the limit for one client
- * address, but not the router's total.
+ * A router has room for up to 1000 further connections that have sent no startup packet, but one client address may use
+ * only a part of it. This many exceed that part, but not the total.
  */
 const SILENT_CONNECTIONS = 600;
 
+/** Whether the findings (warnings) of the cluster's status include a failing router. */
 async function isRouterReported(cluster: PgCluster): Promise<boolean> {
   const { findings } = await cluster.view();
   return findings.some(({ code }) => code === "router_failing");

@@ -53,6 +53,7 @@ Deno.test("a hung router thread", (t) =>
   withSessionCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
     await using session = await openTestSession(primary.router.readWrite);
+    // The history lists each change of primary.
     const historyBefore = await runCtl(cluster, "history --json");
     using hang = new DisposableStack();
 

@@ -9,10 +9,11 @@ import { routedTo, startRoutingProbes, untilRouter, writersOf } from "../../kits
 import { anyStandby } from "../../kits/postgres/router_step_kit.ts";
 import { assertLedgerIntact, ROWS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
+/** Room for all probes on one primary. */
 const PARAMETERS = { max_connections: "400" };
 
 const PROBES = 200;
-/** The router's wait timeout, plus a margin for the client. */
+/** How long a client may wait for a primary. The router itself would let it wait for 30 seconds (`wait_timeout`). */
 const CLIENT_DEADLINE_MS = 15_000;
 
 /** Kills the primary's PostgreSQL, and returns the epoch of the new primary. */
@@ -45,11 +46,13 @@ Deno.test(`with ${PROBES} clients on three routers,`, (t) =>
     // Among this many clients a login takes longer than the ledger's default timeout, on two cores about 0.8 s.
     await using ledger = startLedger({ hosts: cluster.routers(), writers: 6, connectMs: CLIENT_DEADLINE_MS });
     await using probes = startRoutingProbes(cluster.routers(), PROBES);
+    // This waits for so many successful connections from now on, by any of the probes.
     await probes.untilRouted(PROBES);
 
     const recoverFrom = async (failOver: (cluster: PgCluster) => Promise<number>): Promise<void> => {
       const epoch = await failOver(cluster);
 
+      // Both counts start now, after the failover. Their sizes are arbitrary.
       await ledger.untilAcknowledged(ROWS);
       await probes.untilRouted(2 * PROBES);
       await untilOlderSessionsEnd(cluster, epoch);
@@ -63,12 +66,13 @@ Deno.test(`with ${PROBES} clients on three routers,`, (t) =>
     ]);
 
     await t.step("no writer was routed to a standby", () => {
+      // A sighting is one successful connection of a probe to a read-write port.
       const misrouted = probes.sightings().filter(({ isStandby }) => isStandby);
 
       assertEquals(misrouted, []);
     });
 
-    await t.step("no client has waited longer than the router's timeout", () => {
+    await t.step("no probe that was served has waited longer than 15 seconds", () => {
       const late = probes.sightings().filter(({ tookMs }) => tookMs > CLIENT_DEADLINE_MS);
 
       assertEquals(late, []);

@@ -6,7 +6,9 @@
 // 3. It restores them on the new primary. A prepared statement that it cannot restore exactly is stale: its first use
 //    fails, which makes most drivers prepare it again, and a second use ends the session.
 //
-// The steps share a cluster of three nodes and run in order, but none depends on another.
+// The steps share a cluster of three nodes and run in order, but none depends on another. `value()` returns a query's
+// first value as text, and `ended()` the error with which a session ends. `assertOnPrimary()` queries a session and
+// asserts that the current primary answers, so after a switchover it shows that the session has moved.
 
 import { assert, assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import postgres from "postgres";
@@ -31,6 +33,46 @@ const CREATE_FUNCTIONS_TIMEOUT_MS = 120_000;
 /** The application_name of a session whose inspection a step waits for. */
 const WATCHED = "watched";
 const WATCHED_BACKEND = `pg_stat_activity where application_name = '${WATCHED}'`;
+
+/** The only row of `tenant.orders`. */
+const ORDER = "42";
+
+/** The section about sessions in the output of a dry run or of the doctor: a heading, and its indented lines. */
+const SESSION_REPORT = /^(?:Router sessions|sessions ).*(?:\n .*)*/m;
+
+const FLAGS = {
+  ...LONG_TIMEOUT_FLAGS,
+  // All sessions of a router share one thread, so that one could delay the others.
+  "router-threads": "1",
+  // How long the router waits for open transactions. A busy machine may take long over one.
+  "router-quiet-timeout": "10s",
+};
+
+Deno.test("in a switchover:", (t) =>
+  withSessionCluster({ flags: FLAGS }, async (cluster) => {
+    await createTenantSchema(cluster);
+
+    await runSteps(t, cluster, [
+      ["a concurrent schema change never returns a value under the wrong column name", keepsValuesUnderTheirNames],
+      ["a concurrent schema change never silently changes a parameter's type", keepsParameterTypes],
+      ["a statement prepared under SET LOCAL search_path either works or is stale", handlesLocalSearchPath],
+      ["a statement prepared under SET LOCAL ROLE either works or is stale", handlesLocalRole],
+      ["an unnamed statement that is too long to move becomes stale", treatsLongUnnamedAsStale],
+      ["the guessed parameter types of a stale statement never reach the client", refusesToDescribeStaleStatement],
+      ["sessions that keep opening short-lived WITH HOLD cursors all move", waitsForShortCursors],
+      ["the router waits for a WITH HOLD cursor as long as for a transaction", waitsForLongCursor],
+      ["after a FETCH, the router checks only whether the cursor is still open", inspectsOnlyTheCursor],
+      ["searching a database with large functions disturbs no session", searchesLargeFunctions],
+      ["a session of deferrable transactions is inspected without a wait", inspectsDeferrableSession],
+      ["a session's transactions are still deferrable after its move", keepsDeferrableDefault],
+      ["the search holds no lock while it waits for a locked table", searchesWithoutKeepingLocks],
+      ["a session moves although a lock has blocked the search for a while", movesAfterBlockedSearch],
+      ["a session moves although the table of its statement was locked for a while", movesAfterShortLock],
+      ["the sessions of forty roles share the search of their database", movesManyRoles],
+      ["a prepared statement of 1 MB does not keep other sessions from moving", movesBesideLongStatement],
+      ["a prepared timestamp constant fails if the cluster's time zone has changed", rejectsConstantOfOldTimeZone],
+    ]);
+  }));
 
 /** Opens a node-postgres session through the router of node 1. That driver never prepares a statement again. */
 function openSession(cluster: PgCluster, options: Record<string, unknown> = {}): Promise<TestSession> {
@@ -71,6 +113,7 @@ async function keepsValuesUnderTheirNames(cluster: PgCluster): Promise<void> {
   await using sql = openPostgresJs(cluster);
   await sql`create table reordered as select 100 as balance, 5000 as credit`;
   await sql`create table renamed as select 1 as low, 9 as high`;
+  // A reconnect would lose this setting.
   await sql`set work_mem = '7MB'`;
   assertEquals([...await sql`select * from reordered`], [{ balance: 100, credit: 5000 }]);
   assertEquals([...await sql`table renamed`], [{ low: 1, high: 9 }]);
@@ -106,9 +149,6 @@ async function keepsParameterTypes(cluster: PgCluster): Promise<void> {
   assertMatch(await session.value(preparedBySql).catch(messageOf), integerOrStale);
 }
 
-/** The only row of `tenant.orders`. */
-const ORDER = "42";
-
 /** Prepares a statement that is valid only under `SET LOCAL`, which no longer applies when the session moves. */
 async function assertLocalStatementSurvivesOrIsStale(
   cluster: PgCluster,
@@ -127,6 +167,7 @@ async function assertLocalStatementSurvivesOrIsStale(
   await switchOverAndSettle(cluster);
 
   const firstUse = await readOrder().catch(messageOf);
+  // Either outcome is allowed. If the statement is stale, its second use ends the session.
   if (firstUse === ORDER) return;
   assertEquals(firstUse, STALE_ERROR);
   await assertRejects(readOrder, Error, ROUTER.prepareFailed);
@@ -166,6 +207,7 @@ async function treatsLongUnnamedAsStale(cluster: PgCluster): Promise<void> {
   await session.value({ text: `select $1::int in (${"1,".repeat(20_000)}2)`, values: [2] });
   await switchOverAndSettle(cluster);
 
+  // The first use fails, and the second ends the session.
   executeUnnamed(session, "2");
   executeUnnamed(session, "2");
 
@@ -211,7 +253,7 @@ async function waitsForShortCursors(cluster: PgCluster): Promise<void> {
 }
 
 async function waitsForLongCursor(cluster: PgCluster): Promise<void> {
-  // Reading takes at least 3 seconds. Once the router pauses its sessions, it gives a cursor only 2.
+  // Reading takes at least 3 seconds. Once the router pauses its sessions, it waits only 2 (hold_timeout).
   const rows = 300;
   await using session = await openSession(cluster);
   await session.value(`declare numbers cursor with hold for select generate_series(1, ${rows})`);
@@ -227,6 +269,7 @@ async function waitsForLongCursor(cluster: PgCluster): Promise<void> {
 
 /** Waits until the last query of the watched session is one of the router's, and returns its text. */
 function untilInspected(primary: PgNode): Promise<string> {
+  // A full inspection begins with the comment "the router inspects…". The check for cursors calls pg_cursor().
   const sql = `select query from ${WATCHED_BACKEND} and state = 'idle' and query ~ 'pg_cursor|inspects'`;
   return until(async () => await valueOn(primary, sql) || null, { what: "the session is inspected" });
 }
@@ -246,6 +289,7 @@ async function inspectsOnlyTheCursor(cluster: PgCluster): Promise<void> {
 
   const [secondInspection] = await Promise.all([fetchBetweenInspections(), switchOverAndSettle(cluster)]);
 
+  // A full inspection would call further functions of pg_catalog.
   const calledFunctions = secondInspection.match(/\bpg_\w+(?=\()/g);
   assertEquals(calledFunctions, ["pg_cursor"]);
   await assertOnPrimary(cluster, session);
@@ -264,9 +308,6 @@ async function createFunctions(
     CREATE_FUNCTIONS_TIMEOUT_MS,
   );
 }
-
-/** The section about sessions in the output of a dry run or of the doctor: a heading, and its indented lines. */
-const SESSION_REPORT = /^(?:Router sessions|sessions ).*(?:\n .*)*/m;
 
 /** Runs both commands that search the databases. Each must report on the sessions, end none, and cause no failover. */
 async function assertSearchesAreHarmless(cluster: PgCluster, sessions: TestSession[], epoch: number): Promise<void> {
@@ -363,6 +404,7 @@ async function movesAfterBlockedSearch(cluster: PgCluster): Promise<void> {
   // The lock blocks the search of this dry run, and at first that of the switchover too.
   await tryCtl(cluster, "switchover --dry-run");
 
+  // The lock ends well within the 10 seconds for which the router waits for a transaction (see FLAGS).
   await Promise.all([locker.client.query("select pg_sleep(2.2); commit"), switchOverAndSettle(cluster)]);
 
   await assertOnPrimary(cluster, idle);
@@ -373,6 +415,7 @@ async function movesAfterShortLock(cluster: PgCluster): Promise<void> {
   await using locker = await openSession(cluster);
   await idle.value("create table staged (n int)");
   await idle.value("prepare staged as table staged");
+  // TRUNCATE locks the table until the commit, a second into the switchover.
   await locker.client.query("begin; truncate staged");
 
   await Promise.all([locker.client.query("select pg_sleep(1); commit"), switchOverAndSettle(cluster)]);
@@ -403,6 +446,7 @@ async function movesManyRoles(cluster: PgCluster): Promise<void> {
 async function movesBesideLongStatement(cluster: PgCluster): Promise<void> {
   await using hostile = await openSession(cluster);
   await using other = await openSession(cluster);
+  // 50 000 times 20 characters are 1 MB.
   await hostile.value({ name: "nulls", text: `select case ${"when null then null ".repeat(50_000)} end` });
   // After a change of time zone, the router examines every constant of a statement.
   await hostile.value("set timezone = 'Asia/Tokyo'");
@@ -424,37 +468,3 @@ async function rejectsConstantOfOldTimeZone(cluster: PgCluster): Promise<void> {
   await assertRejects(() => session.value("execute moment"));
   await tryCtl(cluster, "config set --unset timezone");
 }
-
-const FLAGS = {
-  ...LONG_TIMEOUT_FLAGS,
-  // All sessions of a router share one thread, so that one could delay the others.
-  "router-threads": "1",
-  // How long the router waits for open transactions. A busy machine may take long over one.
-  "router-quiet-timeout": "10s",
-};
-
-Deno.test("in a switchover:", (t) =>
-  withSessionCluster({ flags: FLAGS }, async (cluster) => {
-    await createTenantSchema(cluster);
-
-    await runSteps(t, cluster, [
-      ["a concurrent schema change never returns a value under the wrong column name", keepsValuesUnderTheirNames],
-      ["a concurrent schema change never silently changes a parameter's type", keepsParameterTypes],
-      ["a statement prepared under SET LOCAL search_path either works or is stale", handlesLocalSearchPath],
-      ["a statement prepared under SET LOCAL ROLE either works or is stale", handlesLocalRole],
-      ["an unnamed statement that is too long to move becomes stale", treatsLongUnnamedAsStale],
-      ["the guessed parameter types of a stale statement never reach the client", refusesToDescribeStaleStatement],
-      ["sessions that keep opening short-lived WITH HOLD cursors all move", waitsForShortCursors],
-      ["the router waits for a WITH HOLD cursor as long as for a transaction", waitsForLongCursor],
-      ["after a FETCH, the router checks only whether the cursor is still open", inspectsOnlyTheCursor],
-      ["searching a database with large functions disturbs no session", searchesLargeFunctions],
-      ["a session of deferrable transactions is inspected without a wait", inspectsDeferrableSession],
-      ["a session's transactions are still deferrable after its move", keepsDeferrableDefault],
-      ["the search holds no lock while it waits for a locked table", searchesWithoutKeepingLocks],
-      ["a session moves although a lock has blocked the search for a while", movesAfterBlockedSearch],
-      ["a session moves although the table of its statement was locked for a while", movesAfterShortLock],
-      ["the sessions of forty roles share the search of their database", movesManyRoles],
-      ["a prepared statement of 1 MB does not keep other sessions from moving", movesBesideLongStatement],
-      ["a prepared timestamp constant fails if the cluster's time zone has changed", rejectsConstantOfOldTimeZone],
-    ]);
-  }));

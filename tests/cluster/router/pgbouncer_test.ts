@@ -135,6 +135,7 @@ async function runPoolSteps(t: Deno.TestContext, cluster: PgCluster, mode: PoolM
       const before = await cluster.settled();
 
       before.primary.killPostmaster();
+      // The epoch grows with each change of primary.
       await untilTrue("the failover is complete", async () => (await cluster.settled()).epoch > before.epoch);
 
       await using newClient = await openTestSession(port);
@@ -144,6 +145,7 @@ async function runPoolSteps(t: Deno.TestContext, cluster: PgCluster, mode: PoolM
 }
 
 Deno.test({
+  // `needing()` names the test, and skips it if pgbouncer is not installed.
   ...needing("PgBouncer in transaction mode", "pgbouncer"),
   fn: (t) => withSessionCluster({}, (cluster) => runPoolSteps(t, cluster, "transaction")),
 });

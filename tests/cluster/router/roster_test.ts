@@ -18,6 +18,7 @@ import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts"
 import { API_ROUTE_TABLE } from "../../kits/server/api/sample_kit.ts";
 import { selfTestIn } from "../../kits/server/router_poll_kit.ts";
 
+/** The exit code of a command that needs --yes, and has not got it. */
 const EXIT_NOT_CONFIRMED = 2;
 
 function statusOf({ agent }: PgNode): Promise<ClusterJson> {
@@ -44,6 +45,7 @@ function countPassingSelfTests({ routers }: ClusterJson): number {
 }
 
 async function runHealthyRouterSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
+  // The router polls from 127.0.0.1, with a token named "web".
   await using router = await startStandaloneRouter(cluster, "web");
   const session = await openTestSession(router.readWrite);
 
@@ -53,6 +55,7 @@ async function runHealthyRouterSteps(t: Deno.TestContext, cluster: PgCluster): P
     }],
 
     ["every node shows its self-test beside those of the nodes' own routers", async () => {
+      // Each node's own router, and the standalone one.
       const routerCount = cluster.nodes.length + 1;
 
       await untilAllNodes(cluster, "all self-tests pass", (status) => countPassingSelfTests(status) === routerCount);
@@ -73,7 +76,7 @@ async function runHealthyRouterSteps(t: Deno.TestContext, cluster: PgCluster): P
       assertStringIncludes(err, "127.0.0.1");
     }],
 
-    // A router that had merely stopped polling would stay listed for minutes, and this would time out.
+    // A router that had merely stopped polling would stay listed for ten minutes, and this would time out after one.
     ["a router that shuts down is removed at once", async () => {
       await session.client.end();
       router.terminate();
@@ -103,6 +106,7 @@ const CLEAR_SCREEN = "\x1b[2J";
 /** What the hostile router reports. "canary" marks its texts, so that they can be found in a response. */
 const HOSTILE_POLL: Partial<RouterPoll> = {
   release: "9.9.9-canary",
+  // In 1970, so it has expired.
   certificateExpiresAtMs: 1,
   selfTest: { ...selfTestIn("failing"), error: `canary ${CLEAR_SCREEN}\0<b>` },
   // It claims to take its routes from the polled node, which therefore includes it in a dry run.
@@ -164,6 +168,7 @@ async function runHostileRouterSteps(t: Deno.TestContext, cluster: PgCluster): P
       const response = await primary.agent.client.request("POST", "/v1/router/preflight", {}, { timeoutMs: 30_000 });
 
       const { movable, missing } = okValue(response) as ResponseFrom<"POST /v1/router/preflight">;
+      // The one movable session is `_sessionOnNodeRouter`.
       assertEquals(movable, 1);
       assertEquals(missing.length, 1);
       assertStringIncludes(missing[0]?.reason ?? "", HOSTILE_ROUTER_NAME);

@@ -17,9 +17,14 @@ const OPTIONS = {
 
 Deno.test("through the routers of three nodes:", (t) =>
   withSessionCluster(OPTIONS, async (cluster) => {
+    // To which server a client is sent.
     await runSteps(t, cluster, ROUTING_STEPS);
+    // Real client programs and drivers.
     await runSteps(t, cluster, CLIENT_STEPS);
+    // TLS that the router terminates, or passes through.
     await runTlsSteps(t, cluster);
+    // Which kinds of session state move to a new primary.
     await runSessionStateSteps(t, cluster);
+    // Logins, and the course of a move.
     await runSessionSteps(t, cluster);
   }));

@@ -34,7 +34,7 @@ function untilSelfTestIs({ agent }: PgNode, state: SelfTestJson["state"]): Promi
   });
 }
 
-/** Makes a router pass another self-test. One that resumes after a drain starts without results. */
+/** Makes a router pass another self-test. A drain closes it to new clients, and it resumes without earlier results. */
 async function passNewSelfTest(cluster: PgCluster, node: PgNode): Promise<void> {
   await runCtl(cluster, "node router drain");
   await untilSelfTestIs(node, "drained");
@@ -80,7 +80,7 @@ for (const { name, options } of SETUPS) {
     }));
 }
 
-/** With these parameters no handshake succeeds, because the nodes' certificates are ECDSA. */
+/** The only cipher that this allows needs an RSA certificate. The nodes' are ECDSA, so no handshake succeeds. */
 const UNUSABLE_TLS = "ssl_ciphers=ECDHE-RSA-AES256-GCM-SHA384 ssl_max_protocol_version=TLSv1.2";
 
 /** Waits until a node's status reports the routers of all nodes as failing, and returns the messages. */
@@ -96,6 +96,7 @@ Deno.test("when TLS parameters lock all clients out,", (t) =>
   withPgCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
     await using standalone = await startStandaloneRouter(cluster, "web");
+    // The history lists each change of primary.
     const historyBefore = await runCtl(cluster, "history --json");
     await runCtl(cluster, `config set ${UNUSABLE_TLS}`);
 

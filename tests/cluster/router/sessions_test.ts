@@ -27,7 +27,7 @@ const OPEN_TRANSACTION_EVERY = 10;
 /** The sessions of each driver (psycopg, JDBC, node-postgres), and of each framework (Django, Active Record). */
 const DRIVER_SESSIONS = 45;
 const FRAMEWORK_SESSIONS = 30;
-/** pgbench, the sixth driver, adds another six. */
+/** 195 sessions. pgbench, the sixth driver, adds another six, for about 200 in all. */
 const POOL_SESSIONS = 3 * DRIVER_SESSIONS + 2 * FRAMEWORK_SESSIONS;
 
 const DRIVERS = join(import.meta.dirname ?? ".", "drivers");
@@ -172,12 +172,12 @@ async function switchOverRepeatedly(cluster: PgCluster): Promise<void> {
 }
 
 async function restartAllNodes(cluster: PgCluster): Promise<void> {
-  // Changing max_connections requires a restart of every node.
+  // Changing max_connections, which was 300, requires a restart of every node.
   await runCtl(cluster, "config set max_connections=320");
   await runCtl(cluster, "restart --all --yes");
 }
 
-/** Returns "NAME ROWS" for each session. One with a missing or duplicate row is left out. */
+/** Returns "NAME ROWS" for each session, like `Pool.stop()`, but omits one with a missing or duplicate row. */
 const ROWS_PER_SESSION = `select client || ' ' || count(*) from turns
   group by client having count(*) = max(turn) and count(*) = count(distinct turn)`;
 
@@ -212,6 +212,7 @@ Deno.test("with 200 sessions of six drivers,", (t) =>
 
         const countedInTable = await queryPrimary(cluster, ROWS_PER_SESSION);
 
+        // A session that has failed reports "NAME failed: ERROR", which matches no line from the table.
         assertEquals(countedByClients.sort(), countedInTable.sort());
       }],
     ]);

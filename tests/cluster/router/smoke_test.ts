@@ -9,6 +9,7 @@ import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { runBasicSessionSteps, SESSION_FLAGS } from "./sessions.ts";
 
+/** A budget, so that a label with many values, such as a request's path, cannot bloat /metrics unnoticed. */
 const MAX_SERIES = 500;
 /** The part of an OpenAPI document that lists the methods of each path. */
 const OPENAPI = v.object({ paths: v.record(v.string(), v.record(v.string(), v.unknown())) });
@@ -45,6 +46,7 @@ async function exposesFewSeries(cluster: PgCluster): Promise<void> {
 
 Deno.test("through the routers of three nodes:", (t) =>
   withSessionCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...SESSION_FLAGS } }, async (cluster) => {
+    // The steps for logins and the switchover are in sessions.ts.
     await runBasicSessionSteps(t, cluster);
     await t.step(
       `the primary exposes at most ${MAX_SERIES} metric series after a request to every route`,

@@ -64,6 +64,7 @@ async function runDrainSteps(t: Deno.TestContext, cluster: PgCluster): Promise<v
   await session.value("set app.tenant = 'a'");
 
   await runSteps(t, cluster, [
+    // `other` does not have the session, so it must pass each request on. The number is arbitrary.
     ["receives each of a dozen cancel requests that are sent to another router", async () => {
       for (let count = 0; count < 12; count++) await assertCancelsThrough(cluster, other, session);
     }],
@@ -100,7 +101,7 @@ async function runDrainSteps(t: Deno.TestContext, cluster: PgCluster): Promise<v
   ]);
 }
 
-/** In the last 10 seconds of a drain, the router ends each session that is between transactions. */
+/** In the second half of this drain of 20 seconds, the router ends each session that is between transactions. */
 async function runDrainTimeoutSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "ending", "--drain-timeout=20s");
   await using idle = await openTestSession(router.readOnly, OVER_TLS);
@@ -217,10 +218,12 @@ async function queryOnce(port: number, query: PgQuery, options = OVER_TLS): Prom
 }
 
 async function encryptsEarlyClients(cluster: PgCluster): Promise<void> {
+  // With this flag, the router uses TLS to PostgreSQL even for a loopback client that does not request it.
   await using router = await spawnWithoutRoutes(cluster, "early", "--encrypt-loopback");
   const isEncryptedOnServer = "select ssl from pg_stat_ssl where pid = pg_backend_pid()";
   const withoutTls = {};
 
+  // Both clients connect while the router has no routes, and are served once it gets them.
   const [forTlsClient, forPlainClient] = await Promise.all([
     queryOnce(router.readWrite, isEncryptedOnServer, OVER_TLS),
     queryOnce(router.readWrite, isEncryptedOnServer, withoutTls),
@@ -235,6 +238,7 @@ async function encryptsEarlyClients(cluster: PgCluster): Promise<void> {
 const PROXY_HEADER = "\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x0a\x09\x09\x09\x7f\0\0\x01\x03\xe8\x1d\x08";
 
 async function checksEarlyClients(cluster: PgCluster): Promise<void> {
+  // The client claims to be the superuser postgres, at 10.9.9.9.
   // A rule for all roles and addresses is not enough for a superuser to log in through a router.
   await runCtl(cluster, "config set 'hba.anyone=host all all all scram-sha-256'");
   await using router = await spawnWithoutRoutes(cluster, "guarded", "--proxy-protocol=true");
@@ -306,6 +310,7 @@ async function survivesSlowCheckpoint(cluster: PgCluster): Promise<void> {
   await session.value("set app.tenant = 'a'");
   const pid = Number(await valueOn(primary, "select pid from pg_stat_activity where backend_type = 'checkpointer'"));
 
+  // PostgreSQL cannot finish its shutdown checkpoint while the checkpointer is frozen.
   await restartPrimaryWhileFrozen(cluster, { pid, secondsBefore: 0, secondsAfter: 8 });
 
   assertEquals(await session.value("show app.tenant"), "a");
@@ -317,6 +322,7 @@ async function survivesOwnStall(cluster: PgCluster): Promise<void> {
   await using session = await openTestSession(router.readWrite, OVER_TLS);
   await session.value("set app.tenant = 'a'");
 
+  // The 3.5 seconds in all are less than the 5 after which a node forgets a silent router, and stops waiting for it.
   await restartPrimaryWhileFrozen(cluster, { pid: router.pid, secondsBefore: 2.5, secondsAfter: 1 });
 
   assertEquals(await session.value("show app.tenant"), "a");

@@ -22,6 +22,7 @@ async function runSessionSteps(t: Deno.TestContext, cluster: PgCluster): Promise
   await using router = await startStandaloneRouter(cluster, "beside");
   await using writer = await openTestSession(router.readWrite, OVER_TLS);
   await using reader = await openTestSession(router.readOnly, OVER_TLS);
+  // A session that still has this setting has been kept, and has not reconnected.
   await writer.value("set app.tenant = 'b'");
   await reader.value("set app.tenant = 'b'");
 
@@ -29,6 +30,7 @@ async function runSessionSteps(t: Deno.TestContext, cluster: PgCluster): Promise
     ["a switchover's dry run counts a standalone router's session on the primary", async () => {
       const dryRun = await runCtl(cluster, "switchover --dry-run");
 
+      // That is the writer. The reader is on a standby.
       assertStringIncludes(dryRun, "1 would be moved and 0 would be terminated");
     }],
 
@@ -71,6 +73,7 @@ async function runTokenSteps(t: Deno.TestContext, cluster: PgCluster): Promise<v
 
       const response = await requestWithToken(cluster, { token, path: "/v1/routers/ask", body });
 
+      // The right proof would be answered with the verifier that node 1 (`member`) has for the role.
       assertEquals(response, { status: 200, text: '{"answer":""}' });
     }],
 
@@ -104,6 +107,7 @@ async function runStepsWithoutQuorum(t: Deno.TestContext, cluster: PgCluster): P
   const { primary } = await cluster.settled();
   const [survivor, otherStandby] = await bothStandbys(cluster);
   const { readWrite, readOnly } = survivor.router;
+  // With passthrough, the router forwards a client's TLS to PostgreSQL instead of terminating it.
   await runCtl(cluster, `config set ${ALLOW_PASSTHROUGH}`);
   await otherStandby.kill();
   await primary.kill();
@@ -126,6 +130,7 @@ const FLAGS = {
   ...LONG_TIMEOUT_FLAGS,
   // Stopping pgraft also stops its PostgreSQL.
   "postgresql-on-stop": "stop",
+  // Without a Raft leader, readers go to the node's own standby.
   "router-read-only-without-leader": "true",
   // How long a writer waits for a primary before it is rejected.
   "router-wait-timeout": "2s",

@@ -4,6 +4,7 @@
 // When a standby lags or is in maintenance, the router moves its readers to another server between transactions. The
 // agent is a node's pgraft process; stopping it leaves PostgreSQL running. The steps of the first test share a cluster
 // of three nodes and run in order, and those of one group also share their sessions.
+// `serverPortOf()` tells which node's PostgreSQL a session is on, and `ended()` returns the error that has ended it.
 
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { messageOf, pause, systemClock, writeAll } from "../../../base/mod.ts";
@@ -34,9 +35,29 @@ import {
 import { protocolMessage } from "../../kits/server/router/router_kit.ts";
 import { ROUTER } from "../../wording/patterns/router.ts";
 
-/** Writes 30 MB of WAL. A standby that does not replay it lags by more than the router allows. */
+/** Writes 30 MB of WAL. A standby that does not replay it lags by more than `router.max_lag`, 16 MB. */
 const EXCEED_MAX_LAG = "select pg_logical_emit_message(true, 'lag', repeat('x', 30000000))";
 const CREATE_EXTENSION_TIMEOUT_MS = 120_000;
+
+Deno.test("a transparent router:", (t) =>
+  withSessionCluster({}, async (cluster) => {
+    await runSteps(t, cluster, [
+      ["a slow TLS client receives its whole result after a half-close", deliversResultAfterHalfClose],
+    ]);
+    await runLaggingStandbySteps(t, cluster);
+    await runSteps(t, cluster, [
+      ["a moved reader waits until its new standby has replayed what it has seen", neverReadsOlderData],
+      ["a reader moves although a function is created while it is due to", movesAfterNewFunction],
+      ["a reader moves off a standby whose agent is stopped", movesWithoutAgent],
+      ["readers of lagging standbys do not exhaust the primary's connections", leavesConnectionsToWriters],
+      ["a loop of commits stops when the wait of one is canceled", stopsLoopAfterCanceledCommit],
+    ]);
+    await runStoppingNodeSteps(t, cluster);
+    await runSteps(t, cluster, [
+      ["stopping all agents during the primary's drain causes no failover", announcesStopBeforeDrain],
+      ["idle sessions move with pg_partman, pgTAP and PostGIS installed", movesWithExtensions],
+    ]);
+  }));
 
 /** Opens a reader on the given standby. It retries, because the read-only port uses the standbys in turn. */
 function openReader({ through, on }: { through: PgNode; on: PgNode }): Promise<TestSession> {
@@ -83,6 +104,7 @@ async function deliversResultAfterHalfClose(cluster: PgCluster): Promise<void> {
   await connection.closeWrite();
 
   const tail = await readTailSlowly(connection);
+  // This is the command tag, which follows the last of the 8000 rows.
   assertMatch(tail, /SELECT 8000/);
 }
 
@@ -141,6 +163,7 @@ async function neverReadsOlderData(cluster: PgCluster): Promise<void> {
     behind.queryLocally("select pg_wal_replay_resume()"),
   ]);
 
+  // Had the query run before the replay, it would have failed for lack of the table.
   assertEquals(value, "7");
   assertEquals(await serverPortOf(reader), behind.port);
   await runCtl(cluster, `maintenance ${current.id} off`);
@@ -179,6 +202,7 @@ async function movesWithoutAgent(cluster: PgCluster): Promise<void> {
 
 /** If all standbys lag, readers move to the primary, but only until half of its 100 connections are in use. */
 async function leavesConnectionsToWriters(cluster: PgCluster): Promise<void> {
+  // More than the primary could take.
   const readerCount = 120;
   const appSessions = "pg_stat_activity where usename = 'app'";
   const { primary } = await cluster.settled();
@@ -208,6 +232,7 @@ async function stopsLoopAfterCanceledCommit(cluster: PgCluster): Promise<void> {
   await using session = await openTestSession(primary.router.readWrite, { application_name: "batch" });
   await session.value("create table batches ()");
   using frozen = await freezeStandbys(cluster);
+  // Not awaited yet: the loop's first commit waits for the frozen standbys.
   const loopFails = assertRejects(() => session.value(loop));
 
   // This cancels the commit as soon as it waits for the standbys.
@@ -226,6 +251,7 @@ async function runStoppingNodeSteps(t: Deno.TestContext, cluster: PgCluster): Pr
   await using abandoned = await openTestSession(node.router.readWrite, OVER_TLS);
   await working.client.query("begin; create table drained ()");
   await abandoned.value("begin");
+  // Not awaited yet: the first four steps run while the node stops.
   const stopping = node.agent.terminate();
 
   await runSteps(t, cluster, [
@@ -296,26 +322,6 @@ async function movesWithExtensions(cluster: PgCluster): Promise<void> {
 
   for (const session of sessions) assertEquals(await session.value("select st_x(st_point(1, 2))"), "1");
 }
-
-Deno.test("a transparent router:", (t) =>
-  withSessionCluster({}, async (cluster) => {
-    await runSteps(t, cluster, [
-      ["a slow TLS client receives its whole result after a half-close", deliversResultAfterHalfClose],
-    ]);
-    await runLaggingStandbySteps(t, cluster);
-    await runSteps(t, cluster, [
-      ["a moved reader waits until its new standby has replayed what it has seen", neverReadsOlderData],
-      ["a reader moves although a function is created while it is due to", movesAfterNewFunction],
-      ["a reader moves off a standby whose agent is stopped", movesWithoutAgent],
-      ["readers of lagging standbys do not exhaust the primary's connections", leavesConnectionsToWriters],
-      ["a loop of commits stops when the wait of one is canceled", stopsLoopAfterCanceledCommit],
-    ]);
-    await runStoppingNodeSteps(t, cluster);
-    await runSteps(t, cluster, [
-      ["stopping all agents during the primary's drain causes no failover", announcesStopBeforeDrain],
-      ["idle sessions move with pg_partman, pgTAP and PostGIS installed", movesWithExtensions],
-    ]);
-  }));
 
 const SWITCHOVERS = 50;
 

@@ -44,7 +44,7 @@ function untilStatusMentions(node: DocMachine, text: string): Promise<string> {
   return node.retry(`pgraft ctl status --json | grep -F '${text}' > /dev/null; pgraft ctl status`);
 }
 
-/** Runs the command that the node's status suggests for a router, and waits until it no longer warns of any. */
+/** Runs the command that the status suggests for a router, and waits until no warning (code `hba_router…`) is left. */
 async function followSuggestion(node: DocMachine, router: string): Promise<void> {
   const status = await untilStatusMentions(node, router);
   const [command] = present(/pgraft ctl config hba add .*/.exec(status), status);

@@ -10,8 +10,9 @@ import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession, OVER_TLS } from "../../kits/postgres/session_kit.ts";
 import { startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
 
-/** The limit is 20, and a timer may fire slightly early. */
+/** A node checks 10 guesses at once and delays each rejection by 0.5 s, so 20 a second. A timer may fire early. */
 const MAX_GUESSES_PER_SECOND = 21;
+/** Twice as many as a node checks at once. Their 100 guesses take about 5 seconds. */
 const GUESSERS = 20;
 const GUESSES_EACH = 5;
 const FLOODING_CLIENTS = 40;
@@ -76,6 +77,7 @@ async function admitsClientDuringFlood(cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "flooded");
   await using _flood = await startFlood(router.readWrite);
 
+  // Like the flood, this logs in as `app` from 127.0.0.1, but with the right password.
   await using session = await openTestSession(router.readWrite, OVER_TLS);
 
   assertEquals(await session.value("select current_user"), "app");
