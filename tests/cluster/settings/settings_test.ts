@@ -9,9 +9,14 @@ import { runHbaSteps } from "./hba.ts";
 import { runParameterSteps } from "./parameters.ts";
 
 Deno.test("cluster configuration:", (t) =>
+  // Long Raft timeouts keep a busy machine from changing the leader or the primary.
   withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    // The everyday commands of `pgraft ctl`.
     await runCommandSteps(t, cluster);
+    // The HTTP checks with which a load balancer finds the primary and the standbys.
     await runHealthCheckSteps(t, cluster);
+    // Changing parameters and settings, and restarting or recloning a node.
     await runParameterSteps(t, cluster);
+    // Changing the pg_hba rules.
     await runHbaSteps(t, cluster);
   }));
