@@ -2,6 +2,7 @@
 //
 // The steps run in order on two nodes, whose directories are a/ and b/ in the shell's working directory. The first node
 // runs throughout. The second joins it, restarts, and is finally removed.
+// `shell.run()` asserts that a script succeeds, and `shell.serve()` starts a node in the background.
 
 import { assertMatch } from "@std/assert";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
@@ -69,6 +70,7 @@ Deno.test("nodes that share only a secret use TLS:", async (t) => {
   if (!hasStarted) return;
 
   await t.step("a node with another secret logs why it cannot join", async () => {
+    // `configure()` has given each machine a random secret of its own.
     const node = shell.serve(second);
 
     await untilMatches(shell, node.output, /not signed by .* secret/);
@@ -76,6 +78,7 @@ Deno.test("nodes that share only a secret use TLS:", async (t) => {
   });
 
   await t.step("a node joins with a secret that was rotated twice", async () => {
+    // The CA's key is derived from the first secret. A rotated secret carries that key along.
     await ctl(first, "token secret rotate");
     await ctl(first, "token secret rotate");
     await ctl(first, "token secret show > b/secret");
@@ -97,6 +100,7 @@ Deno.test("nodes that share only a secret use TLS:", async (t) => {
   await t.step(
     "a client that verifies the second node with the first's ca.crt finds replication encrypted",
     async () => {
+      // db.example is in both certificates by raft.tls_names. The second node's router leads to the primary.
       const conninfo = `host=db.example hostaddr=127.0.0.1 port=${second.routerPort} user=postgres ` +
         `sslmode=verify-full sslrootcert=${first.directory}/data/tls/ca.crt`;
       const sql = "select ssl from pg_stat_ssl join pg_stat_replication using (pid)";
@@ -114,6 +118,7 @@ Deno.test("nodes that share only a secret use TLS:", async (t) => {
   await t.step("node remove lists the credentials that the removed machine still has", async () => {
     const output = await ctl(first, "node remove 2 --yes");
 
+    // In order: the secret from secret_file, the node's API address, passwords, and the CA.
     assertMatch(output, /secret that you supplied stays valid.*from --api.*passwords.*The CA was not replaced/s);
   });
 });

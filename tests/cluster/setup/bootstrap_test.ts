@@ -1,5 +1,6 @@
 // A new cluster of three nodes bootstraps itself: one node runs initdb and becomes the primary, and the others clone
-// it. With `settle: false` a test starts before that has happened. The epoch grows with each change of primary.
+// it. With `settle: false` a test starts before that has happened. The epoch grows with each change of primary,
+// and `untilWritable(epoch)` waits for the primary of a later one.
 
 import { assert, assertEquals, assertGreater, assertMatch } from "@std/assert";
 import { join } from "node:path";
@@ -48,6 +49,7 @@ for (const { name, logLine } of CRASH_POINTS) {
       await cluster.settled();
 
       const identifiers = await Promise.all(cluster.nodes.map(systemIdentifierOf));
+      // Each run of initdb generates a new identifier, and a clone keeps that of its source.
       assertEquals(new Set(identifiers).size, 1);
     }));
 }
@@ -88,6 +90,7 @@ async function readPassfiles(cluster: PgCluster): Promise<{ password: string; mo
   }));
 }
 
+/** Also looks for TEST_PASSWORD, with which the test's own clients log in. */
 function assertHasNoneOf(passwords: Iterable<string>, text: string): void {
   for (const password of [...passwords, TEST_PASSWORD]) assert(!text.includes(password), "a password has leaked");
 }

@@ -14,10 +14,10 @@ import { tryTool } from "../../kits/programs.ts";
 import { buildBundle } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
 
-/** The bit of signal 10 in the masks of /proc/PID/status. */
+/** The bit of SIGUSR1, which is signal 10, in the masks of /proc/PID/status. */
 const SIGUSR1_MASK = 1n << 9n;
 const MAX_OOM_SCORE = "1000";
-/** Any token of the right format will do. */
+/** Any token of the right format will do: 32 bytes, which are 43 characters in base64url. */
 const API_TOKEN = `pgraft_${"a".repeat(43)}`;
 
 /**
@@ -150,6 +150,7 @@ async function testPinning(t: Deno.TestContext, files: ClientFiles, name: string
   const runClient = async (api: FakeApi, options: { pinned: Authority | null; env?: object }): Promise<void> => {
     const PATH = `${join(Deno.execPath(), "..")}:${Deno.env.get("PATH")}`;
     const args = await argsOf(files, api, options.pinned);
+    // The command fails in any case, as the fake API rejects it. What counts is whether it has sent the token.
     await tryTool([join(bundle, "pgraft"), ...args], { env: { PATH, ...options.env } });
   };
 
@@ -180,7 +181,7 @@ async function testPinning(t: Deno.TestContext, files: ClientFiles, name: string
   });
 }
 
-/** Runs a standalone router until it logs why it cannot use the API, and returns its log. */
+/** Runs a standalone router that pins the cluster's CA until it logs why it cannot use the API, and returns its log. */
 async function runRouterUntilFailure(files: ClientFiles, api: FakeApi): Promise<string> {
   const { bundle, tokenFile, clusterCa, publicCa } = files;
   const ports = [`--read-write=127.0.0.1:${freePort()}`, `--read-only=127.0.0.1:${freePort()}`];

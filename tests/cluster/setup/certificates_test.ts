@@ -1,6 +1,6 @@
 // `pgraft init` creates a CA for the cluster, which issues a certificate to each node that joins with a join token.
 // A machine is a directory with its own ports, and `run()` runs a shell script above these directories. The steps of a
-// test share its nodes and run in order.
+// test share its nodes and run in order. `run()` asserts the exit code, by default 0, so a step may need nothing else.
 
 import { assertEquals, assertMatch } from "@std/assert";
 import { X509Certificate } from "node:crypto";
@@ -51,6 +51,7 @@ Deno.test("pgraft init with a network, a domain and a certificate for the API:",
   });
 
   await t.step("the CA is not valid for other domains and networks", async () => {
+    // `pgraft init` above has limited the CA to shop.example and 10.0.0.0/24.
     assertMatch(await signAndVerify(shell, "DNS:www.example.com"), /permitted subtree violation/);
     assertMatch(await signAndVerify(shell, "IP:10.0.1.1"), /permitted subtree violation/);
     assertMatch(await signAndVerify(shell, "IP:fd00::1"), /permitted subtree violation/);
@@ -65,6 +66,7 @@ Deno.test("pgraft init with a network, a domain and a certificate for the API:",
   });
 
   await t.step("a node outside the network cannot join", async () => {
+    // The network is 10.0.0.0/24.
     const output = await run(`${joinSecond} --raft-advertise 10.0.1.1:7400`, EXIT_FAILURE);
 
     assertMatch(output, /not permitted to issue a certificate for 10.0.1.1/);

@@ -23,6 +23,7 @@ import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
 const HOUR_MS = 3_600_000;
+/** The fixed lifetime of the certificates that pgraft issues to nodes. */
 const CERTIFICATE_LIFE_MS = 3650 * 24 * HOUR_MS;
 /** A lifetime that is over before the credential can be used. */
 const INSTANT_MS = 1;
@@ -49,6 +50,7 @@ class Fixture {
     await Deno.writeTextFile(this.tokenFile, crypto.randomUUID(), { mode: 0o600 });
     await chownToNodeUser(this.tokenFile);
     await this.shell.run(`pgraft init ${this.first.flags} --api-token-file ${this.tokenFile} ${this.flags}`);
+    // Replacing the secret that `pgraft init` has generated makes it the operator's.
     if (this.isSecretSupplied) await Deno.writeTextFile(`${this.first.directory}/secret`, crypto.randomUUID());
   }
 
@@ -93,9 +95,11 @@ class Fixture {
     await until(check, { what, timeoutMs: WAIT_MS, abortIf: this.shell.failure });
   }
 
+  /** Waits until there are a primary and two streaming standbys again. */
   untilFaultTolerant(): Promise<void> {
     return this.eventually("three nodes serve", async () => {
       const { service, members } = await this.call<ClusterJson>("/v1/cluster");
+      // The number of nodes that may still fail.
       assertEquals(service?.spare_nodes, 1);
       assertEquals(members.filter(({ state }) => state === "streaming").length, 2);
     });
@@ -117,7 +121,8 @@ class Fixture {
       key: await Deno.readTextFile(`${directory}/ca.key`),
     };
     const node = { name: uniqueName(), hosts: ["127.0.0.1"], key: generateTlsKey() };
-    // The lifetime is fixed, so the certificate is backdated. Validity is checked to the second, inclusively.
+    // The lifetime is fixed, so the certificate is backdated. Validity is checked to the second, inclusively,
+    // so it is backdated by two more seconds.
     const issuedAtMs = Date.now() + lifeMs - CERTIFICATE_LIFE_MS - 2000;
     const path = `${this.shell.root}/${node.name}.pem`;
     await Deno.writeTextFile(path, issueNodeCertificate(authority, node, issuedAtMs).toString());
@@ -135,6 +140,7 @@ class Fixture {
     for (const { directory } of machines) await this.ctl(`token secret show > ${directory}/secret`);
   }
 
+  /** Whether the status warns that a departed node still knows the current secret. */
   async warnsOfExposedSecret(): Promise<boolean> {
     const { findings } = await this.call<ClusterJson>("/v1/cluster");
     return findings.some(({ code }) => code === "secret_exposed");
@@ -153,8 +159,9 @@ interface CredentialKind {
   readonly expires: boolean;
   /** @default {true} */
   readonly isRevocable?: boolean;
-  /** What a removal, a replacement and a restore do to it. */
+  /** What a removal, a replacement and a restore do to it. `survivesDeparture()` turns this into the expectation. */
   readonly afterDeparture: "valid" | "invalid" | "valid if the secret is supplied" | "valid until a restore";
+  /** Creates a new credential that lasts for `lifeMs`, if the kind lets the test choose that. */
   issue(fixture: Fixture, lifeMs: number): Promise<Credential>;
 }
 
@@ -438,6 +445,7 @@ async function testExpiredNode(t: Deno.TestContext, fixture: Fixture, node2: Ini
   await t.step("does not count toward fault tolerance", async () => {
     await fixture.eventually("status names the expiry", async () => {
       const { service } = await fixture.call<ClusterJson>("/v1/cluster");
+      // Only two of the three nodes count, so no further one may fail.
       assertEquals(service?.spare_nodes, 0);
       assertEquals(service?.text, "Writable on node1, but a certificate of node2 has expired");
     });

@@ -118,6 +118,7 @@ async function tmux(socket: string, ...args: string[]): Promise<string> {
   throw new Error(`tmux ${args[0]}: ${decoder.decode(stderr)}`);
 }
 
+/** Replaces what differs between runs with placeholders, such as T for a duration and N for a number of rows. */
 function maskVariableText(line: string): string {
   return line
     .replaceAll(/\/\S*pgraft-demo-[0-9a-f]+/g, "DIR")
@@ -186,6 +187,7 @@ async function currentEpoch(root: string): Promise<unknown> {
   return (await response.json()).primary?.epoch;
 }
 
+// Rows as `nodeRows()` returns them. A node that does not answer has "-" as its role and state.
 const PRIMARY = "running primary running";
 const STANDBY = "running standby streaming";
 const HEALTHY = [PRIMARY, STANDBY, STANDBY];
@@ -200,7 +202,7 @@ function untilShown(screen: Screen, rows: readonly string[], message: RegExp): P
   }, { what: `the terminal shows ${message}`, timeoutMs: WAIT_MS });
 }
 
-/** The lines of the screen when the cluster is healthy. */
+/** The screen of a healthy cluster. N, HOST, DIR, PASSWORD and VERSION are placeholders from `maskVariableText()`. */
 const HEALTHY_SCREEN = [
   "pgraft demo: 3 nodes with PostgreSQL VERSION",
   "",
@@ -275,6 +277,7 @@ async function testKeys(t: Deno.TestContext, root: string, screen: Screen): Prom
   await step("has lost no row", () => untilShown(screen, HEALTHY, NO_ROWS_LOST));
 
   await step("has changed the primary exactly once for each of k, f and s", async () => {
+    // The first epoch, and one more for each of the three keys.
     assertEquals(await currentEpoch(root), 1 + 3);
   });
 

@@ -18,6 +18,7 @@ Deno.test("PostgreSQL inherits only the variables that pass_environment names", 
     await primary.queryLocally("create table variables (line text); copy variables from program 'env | grep SAMPLE_'");
     const { rows } = await primary.queryLocally("table variables");
 
+    // SAMPLE_SECRET is set but not named, and SAMPLE_UNSET is named but not set.
     assertEquals(rows, [["SAMPLE_HOME=value"]]);
   });
 });

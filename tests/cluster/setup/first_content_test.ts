@@ -12,8 +12,11 @@ import { type PgCluster, TEST_PASSWORD, withPgCluster } from "../../kits/postgre
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { orderedSteps } from "../../kits/steps.ts";
 
+/** Options for a cluster that is set up by hand, and handed to the test before it has a primary. */
 const WITHOUT_WAITING = { isHandWritten: true, settle: false };
+/** The epoch grows with each change of primary, so `untilWritable(FIRST_EPOCH)` waits for the second primary. */
 const FIRST_EPOCH = 1;
+/** Arbitrary, but not 0. */
 const HOOK_EXIT_CODE = 5;
 const BROKEN_SCRIPT = "create table goods (id int);\nselect x;\n";
 const FIXED_SCRIPT = "create table goods (id int);\ninsert into goods values (7);\n";
@@ -61,6 +64,7 @@ Deno.test("a cluster with a bootstrap script and a hook:", (t) =>
           what: "a node reports the failed script",
         });
 
+        // Line 2 of BROKEN_SCRIPT is `select x`.
         assertMatch(await statusMessages(cluster), /column "x" does not exist \(line 2\)\. Fix the script/);
       });
 
@@ -88,6 +92,7 @@ Deno.test("a cluster with a bootstrap script and a hook:", (t) =>
       await step("the script has taken effect exactly once on every node", async () => {
         for (const node of cluster.nodes) {
           using shop = await node.connect("shop");
+          // FIXED_SCRIPT inserts this row. `shop` is the first database.
           assertEquals((await shop.query("select id from goods")).rows, [["7"]]);
         }
       });
@@ -106,6 +111,7 @@ Deno.test("a cluster with a bootstrap script and a hook:", (t) =>
       });
 
       await step("a hanging hook does not block a failover", async () => {
+        // The file `hold` has existed from the start, so the hook hangs on every primary.
         (await cluster.settled()).primary.killPostmaster();
 
         const { primary } = await cluster.untilWritable(FIRST_EPOCH);

@@ -10,6 +10,7 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 const TIMER_SPY = import.meta.resolve("./timer_spy.ts");
 /** From source, because the stacks of a bundle name no files. */
 const COMMAND = [Deno.execPath(), "run", "-A", "--preload", TIMER_SPY, join(REPOSITORY_ROOT, "main.ts")];
+/** A router without addresses to listen on is off. */
 const ROUTER_OFF = { "router-read-write": "", "router-read-only": "" };
 /** The source folders of the features that are off or unused. */
 const UNUSED_FEATURES = /server\/(?:router|backup|kv|compat|web_ui|sql\/extension|ha\/requests\/jobs)/;

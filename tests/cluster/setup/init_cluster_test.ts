@@ -39,6 +39,7 @@ class Machines {
     return this.shell.run(`pgraft ctl --config ${machine.config} ${args}`);
   }
 
+  /** Runs `pgraft init --join` on a machine, asserts its exit code, and returns its output. */
   join(machine: InitMachine, tokenAndFlags: string, exitCode = 0): Promise<string> {
     const replacements = { TOKEN: `${tokenAndFlags} ${machine.flags}`, ...NO_SERVICE };
     return this.shell.run(docBlock("docs/start/quick-start.md#join", replacements), exitCode);
@@ -125,8 +126,9 @@ async function testJoining(t: Deno.TestContext, machines: Machines, printed: str
   });
 
   await t.step("a used token is refused by another node too, before any file is written", async () => {
-    const node2 = PIN_AND_ADDRESS.exec(await machines.newToken())?.[0] ?? "";
-    const usedTokenAtNode2 = tokenForB.replace(PIN_AND_ADDRESS, node2);
+    // Keep the secret of the token that machine b has used, but address it to node 2 instead of node 1.
+    const node2PinAndAddress = PIN_AND_ADDRESS.exec(await machines.newToken())?.[0] ?? "";
+    const usedTokenAtNode2 = tokenForB.replace(PIN_AND_ADDRESS, node2PinAndAddress);
 
     const output = await machines.join(d, usedTokenAtNode2, EXIT_FAILURE);
 
@@ -157,6 +159,7 @@ async function testReplacement(t: Deno.TestContext, machines: Machines): Promise
   });
 
   await t.step("the replacement gets a new ID", async () => {
+    // IDs 1 to 3 have been used, and that of the removed node is not used again.
     assertMatch(await machines.join(d, await machines.newToken()), /\(ID 4\) of/);
   });
 
@@ -169,12 +172,14 @@ async function testReplacement(t: Deno.TestContext, machines: Machines): Promise
   });
 
   await t.step("a client reads the earlier row through the replacement", async () => {
+    // 42 is the `6 * 7` that a client has written before node 1 was lost.
     await machines.eventually("the new node serves the row", () => machines.query(d, "table t"), /^ +42$/m);
   });
 
   await t.step("a node does not modify a data directory of another cluster", async () => {
     await shell.run(`pgraft stop --postgres --config ${d.config}; rm -r ${dataDir}`);
     await runInitdb(dataDir);
+    // The listing includes modification times.
     const before = await listing(dataDir);
 
     shell.serve(d);
@@ -271,6 +276,7 @@ Deno.test("pgraft init on a terminal", async (t) => {
 
   await t.step("prompts for each setting until its answer is valid", () =>
     answerPrompts(shell, script, [
+      // An empty answer accepts the default, which here is a new cluster.
       { prompt: /Join token.*:$/, answer: "" },
       { prompt: /Address of.*:$/, answer: "0.0.0.0" },
       { prompt: /Invalid value: expected an IP.*\nAddress of.*:$/, answer: "127.0.0.1" },
@@ -284,6 +290,7 @@ Deno.test("pgraft init on a terminal", async (t) => {
   await t.step("writes the answers to the configuration", async () => {
     const text = await Deno.readTextFile(config);
 
+    // The database has got its default, the user's name.
     assertMatch(text, /^name = shop$[^]*^first_database = clerk$[^]*hostssl all all 127.0.0.0\/8 /m);
     assertMatch(text, /^repository = s3:..backups.shop$/m);
   });

@@ -28,6 +28,7 @@ Deno.test("a problem on only one node:", async (t) => {
 
   const [token] = joinTokensIn(await shell.run(`pgraft init ${first.flags} --raft-election-timeout 5s`));
   shell.serve(first);
+  // Any query that is answered shows that the first node is up.
   await untilReported("sql query 'select 7'", /7/);
   const binDir = await makeInstallation(join(shell.root, "other"));
   await shell.run(`pgraft init --join ${token} ${second.flags} --postgresql-bin-dir ${binDir}`);
@@ -55,6 +56,7 @@ Deno.test("a problem on only one node:", async (t) => {
   });
 
   await t.step("the installed extensions with missing files are reported", async () => {
+    // pg_trgm is missing too, but is not installed.
     await untilReported("health doctor", /node2 is missing extension files for cube, hstore/);
     await untilReported("status", /node2 is missing extension files for cube, hstore/);
   });
@@ -79,12 +81,14 @@ Deno.test("a problem on only one node:", async (t) => {
   });
 
   await t.step("config adopt --discard removes both settings", async () => {
+    // They are pre_auth_delay and fsync, from the previous two steps.
     await ctl("config adopt --discard --yes");
 
     assertMatch(await ctl("config adopt"), SETTINGS.nothingToAdopt);
   });
 
   await t.step("an ALTER SYSTEM setting that prevents a start is blamed, not the shared configuration", async () => {
+    // work_mem and geqo_effort are valid settings, one shared and one by ALTER SYSTEM. The next step reads them.
     await ctl("config set work_mem=11MB");
     // In one pair of quotes, the list names a single library, which does not exist.
     await queryNode2("alter system set shared_preload_libraries = 'pg_stat_statements,auto_explain'");

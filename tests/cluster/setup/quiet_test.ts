@@ -23,6 +23,7 @@ async function turnSynchronousModeOff(cluster: PgCluster, primary: PgNode): Prom
   await until(async () => assertEquals(await queryValue(primary, "show synchronous_standby_names"), ""), {
     what: "the list is empty",
   });
+  // The checkpointer reloads its configuration between the two, if not before.
   await primary.queryLocally("checkpoint; checkpoint");
 }
 
@@ -32,6 +33,7 @@ async function turnSynchronousModeOff(cluster: PgCluster, primary: PgNode): Prom
  */
 async function turnSynchronousModeOnWithLateCheckpointer(cluster: PgCluster, primary: PgNode): Promise<void> {
   const pid = Number(await queryValue(primary, "select pid from pg_stat_activity where backend_type = 'checkpointer'"));
+  // PostgreSQL logs this for each terminated session. A text with n such lines splits into n + 1 parts.
   const countTestCommits = (): number => primary.serverLog().split("FATAL:  terminating connection").length - 1;
   const countBefore = countTestCommits();
 
@@ -57,7 +59,8 @@ Deno.test("the life of a healthy cluster, from its start through a switchover to
     assertEquals(loggedLines(cluster, "ERROR"), []);
   }));
 
-Deno.test("a checkpointer that applies synchronous_standby_names late causes no warning (T8)", () =>
+// T8 in docs/internals/rules.md: commits ignore a first list of standbys until the checkpointer has published it.
+Deno.test("a checkpointer that applies synchronous_standby_names late causes no warning", () =>
   withPgCluster({ size: 2 }, async (cluster) => {
     const { primary } = await cluster.settled();
     await turnSynchronousModeOff(cluster, primary);

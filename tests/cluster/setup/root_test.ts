@@ -10,6 +10,7 @@ import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 const ROOT_UID = 0;
+/** An arbitrary text that no other file has. */
 const SECRET = "root's own 420d05d7";
 
 /** A file and a directory of root's, at which the planted links point. */
@@ -81,15 +82,18 @@ Deno.test("a node that is started as root", { ignore: Deno.uid() !== ROOT_UID },
 
       const uids = (await Promise.all(pids.map(uidsOf))).flat();
 
+      // `nodeAccount()` is the unprivileged user that the test's nodes are told to run as.
       assertEquals([...new Set(uids)], [nodeAccount()?.uid]);
     });
 
     await t.step("does not take over the target of a link in pg_tblspc when it clones the primary", async () => {
+      // 99999 is an arbitrary OID.
       const tablespace = join(primary.dataDir, "pg_tblspc", "99999");
       await plantSymlink(tablespace, victim.directory);
 
       const standby = await cluster.add(2);
 
+      // Once the new node mentions the link's target, its clone has come across the link.
       await untilReported(cluster, standby, new RegExp(victim.directory));
       await assertOwnedByRoot(victim);
 

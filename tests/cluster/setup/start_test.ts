@@ -1,4 +1,7 @@
 // Runs `pgraft serve` with configurations that cannot work. It must exit with an explanation, and change nothing.
+//
+// Each test has a root directory of its own. `serveUntilFailure()` puts the file `secret` there, so a list of files
+// that has only that and the test's own shows that the node has created nothing. `listing()` has modification times.
 
 import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join, relative } from "node:path";
@@ -139,6 +142,7 @@ Deno.test("serve refuses a data directory with unrelated files", () =>
 
     const output = await serveUntilFailure(root);
 
+    // The log quotes the path, and escapes those quotes.
     assertMatch(output, /pg\\" is not empty and is not a PostgreSQL data directory\. Choose/);
     assertEquals(await filesIn(root), ["pg/letters.txt", "secret"]);
   }));

@@ -26,6 +26,7 @@ async function createCertificate(directory: string): Promise<Record<string, stri
 async function assertBothStandbysUseTls(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const { rows } = await primary.queryLocally("select ssl from pg_stat_replication join pg_stat_ssl using (pid)");
+  // One row for each standby.
   assertEquals(rows, [["t"], ["t"]]);
 }
 

@@ -14,9 +14,10 @@ import { BACKUP } from "../../wording/patterns/backup.ts";
 import { SETTINGS } from "../../wording/patterns/settings.ts";
 
 const EXIT_FAILURE = 1;
+/** The guide's `pgraft init` sets work_mem = 32MB, which tuning keeps and mentions. */
 const NOTHING_TO_CHANGE = /work_mem = 32MB was set manually.*\nThere is nothing to change/;
 
-/** Returns a machine's flags with this much memory instead of 512 MB, and with pgraft's default for extensions. */
+/** Returns a machine's flags with this much memory instead of their 512MB, and with pgraft's default for extensions. */
 function flagsWithMemory(machine: InitMachine, memory: string): string {
   return machine.flags.replace("512MB", memory).replace("--bridge-create-extension false", "");
 }
@@ -73,6 +74,7 @@ async function testInit(t: Deno.TestContext, operator: Operator): Promise<string
   });
 
   await t.step("init explains a tuned parameter", () => {
+    // Tuning gives shared_buffers 25% of the memory.
     assertMatch(printed, /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +25%/);
   });
 
@@ -124,6 +126,7 @@ async function testSmallerMachines(t: Deno.TestContext, operator: Operator, join
 
     const output = await shell.run(`${restore} ${flags}`, EXIT_FAILURE);
 
+    // 128 MB are 25% of this machine's memory.
     assertMatch(output, /be killed.*--set postgresql.parameters.shared_buffers=128MB/);
   });
 
@@ -161,6 +164,7 @@ async function testConfigTune(t: Deno.TestContext, operator: Operator): Promise<
   await operator.query("alter system reset random_page_cost");
 
   await t.step("config tune sizes shared_buffers for the smallest node", () => {
+    // 25% of node 2's 1 GB. "~" marks a changed value.
     assertMatch(proposal, /~ shared_buffers = 256MB \(was 512MB\): 25%/);
   });
 
@@ -177,6 +181,7 @@ async function testConfigTune(t: Deno.TestContext, operator: Operator): Promise<
   });
 
   await t.step("config tune --all would replace the operator's values", async () => {
+    // 4 MB is the least work_mem that tuning proposes.
     assertMatch(await operator.ctl("config tune --all --dry-run"), /work_mem = 4MB .*replaces a manually set value/);
   });
 
@@ -234,6 +239,7 @@ Deno.test("with PostgreSQL's logging collector,", (t) =>
     const { primary, epoch } = await cluster.settled();
 
     await step("each log is rotated when it exceeds the limit of 64 kB", async () => {
+      // This one message of 70 kB exceeds it. A rotated log gets the suffix ".1".
       await primary.query("do $$ begin raise log '%', repeat('x', 70000); end $$");
 
       for (const name of ["server.log.1", "server.csv.1"]) {
@@ -245,6 +251,7 @@ Deno.test("with PostgreSQL's logging collector,", (t) =>
     await step("the cluster recovers from a killed primary", async () => {
       primary.killPostmaster();
 
+      // This waits for a primary of a later epoch, that is, for a failover.
       await cluster.untilWritable(epoch);
       await cluster.settled();
     });
