@@ -19,7 +19,7 @@ const FORGED_CALL = new TextEncoder()
   .toHex();
 /** The name that pgraft's functions give to their dblink connection. */
 const CONNECTION_NAME = "pgraft bridge";
-/** Longer than the agent lets a call wait. */
+/** Longer than the 5 seconds for which the agent lets pgraft_commit_log() wait. */
 const QUERY_TIMEOUT_MS = 15_000;
 
 function bridgeAddressOf(node: PgNode): { host: string; port: number } {
@@ -44,8 +44,10 @@ async function leakBridgeConnection(caller: WireConnection, canceller: WireConne
     // The call waits for a log entry that does not exist.
     const canceledCall = caller.query("select pgraft_commit_log(1000000)", QUERY_TIMEOUT_MS).catch(() => null);
     await until(async () => (await canceller.query(sleepingCaller)).rows[0] ?? null, { what: "the call waits" });
+    // The number is arbitrary. If none of these cancels hits the cleanup, the attempt is repeated.
     await canceller.query(`select count(pg_cancel_backend(${pid})) from generate_series(1, 20000)`);
     await canceledCall;
+    // This is NULL unless a connection is still open.
     return (await caller.query("select dblink_get_connections()")).rows[0]?.[0] ?? null;
   }, { what: "a cancel has hit the function while it cleaned up", timeoutMs: 60_000 });
 }
@@ -130,6 +132,7 @@ Deno.test("a bridge connection that repeated cancels have left open:", (t) =>
 
       await rowsOf(primary, sendForgedCall(`host=${host} port=${port} user=pgraft`));
 
+      // This is the key of FORGED_CALL.
       assertEquals(await storedKeys(primary), ["key"]);
     });
   }));

@@ -1,7 +1,7 @@
 // Tests pgraft's SQL functions and views (docs/reference/sql.md). They expose Raft: its members, its log, and a
 // key-value store that it replicates. The Raft leader need not be the PostgreSQL primary.
 //
-// All steps share one cluster of three nodes and run in order, as the test at the end lists them. Each `test…()`
+// All steps share one cluster of three nodes and run in order, as the test below lists them. Each `test…()`
 // function holds the steps of one subject, and leaves the cluster healthy. `sqlValue()` returns a query's first value
 // as text, so a boolean is "t" or "f".
 
@@ -27,6 +27,41 @@ import { testDefaultPrivileges, testPrivileges, testRedirection } from "./privil
 import { testSettings } from "./settings.ts";
 import { PROMISED_FUNCTIONS, PROMISED_SETTINGS, PROMISED_VIEWS } from "./signatures.ts";
 import { testExtremeArguments, testWithoutQuorum } from "./values.ts";
+
+Deno.test("pgraft's SQL interface:", (t) =>
+  withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const step = orderedSteps(t);
+
+    await testPlainScript(step, cluster);
+    await testSignatures(step, cluster);
+    // inKeptSessions() saves a login for each of hundreds of statements.
+    await inKeptSessions(() => testEveryNode(step, cluster))(cluster);
+
+    // This creates the roles of the later steps.
+    await inKeptSessions(() => testPrivileges(step, cluster))(cluster);
+    await testDefaultPrivileges(step, cluster);
+    await testRedirection(step, cluster);
+
+    await inKeptSessions(() => testKeyArguments(step, cluster))(cluster);
+    await inKeptSessions(() => testInvalidArguments(step, cluster))(cluster);
+    await testExtremeArguments(step, cluster);
+
+    await testViews(step, cluster);
+    await testWatchers(step, cluster);
+    await testEncodings(step, cluster);
+    await testDocumentedExamples(step, cluster);
+    await testLogListing(step, cluster);
+    await testSettings(step, cluster);
+    await testConcurrentCallers(step, cluster);
+
+    // The remaining steps disturb the cluster.
+    await testWithoutQuorum(step, cluster);
+    await testFrozenAgent(step, cluster);
+    await testFailingAgent(step, cluster);
+    await testLeadership(step, cluster);
+    await testMembership(step, cluster);
+    await testStop(step, cluster);
+  }));
 
 /** Returns the script that installs the functions where the extension's files are not available. */
 async function printPlainScript(): Promise<string> {
@@ -66,6 +101,7 @@ async function testPlainScript(step: Step, cluster: PgCluster): Promise<void> {
 async function testSignatures(step: Step, cluster: PgCluster): Promise<void> {
   const node = cluster.node(1);
 
+  // The PROMISED_… lists of signatures.ts are the interface on which users' SQL may rely.
   for (const schema of ["pgraft", "public"]) {
     await step(`the schema ${schema} has every promised function`, async () => {
       const installed = await rowsOf(
@@ -158,6 +194,7 @@ async function testInvalidArguments(step: Step, cluster: PgCluster): Promise<voi
     await assertCallsFail(SQLSTATE.invalidParameterValue, ["pgraft_read_log(0)", "pgraft_read_log(-1)"]);
   });
 
+  // The signatures are pgraft_init(id, host, port), pgraft_add_node(id, host, port) and pgraft_add_node(address, id).
   await step("a node's ID, host and port must be well-formed", () =>
     assertCallsFail(SQLSTATE.invalidParameterValue, [
       "pgraft_init(0, 'h', 1)",
@@ -201,6 +238,7 @@ async function testInvalidArguments(step: Step, cluster: PgCluster): Promise<voi
   });
 
   await step("an entry cannot be appended in a term other than the current one", async () => {
+    // The first argument is the Raft term. This cluster has had far fewer than 99 elections.
     await assertCallsFail(SQLSTATE.objectNotInPrerequisiteState, ["pgraft_log_append(99, 'x')"]);
   });
 
@@ -291,6 +329,7 @@ async function testLogListing(step: Step, cluster: PgCluster): Promise<void> {
     assertEquals(listed, read);
   });
 
+  // The result has at most 1 MB of data.
   await step("pgraft_get_log() fits only the newest two of three 400 kB entries into its result", async () => {
     await rowsOf(follower, "select pgraft_append_log(repeat(n::text, 400000)) from generate_series(1, 3) as n");
 
@@ -331,38 +370,3 @@ async function testConcurrentCallers(step: Step, cluster: PgCluster): Promise<vo
     assertEquals(answers, sessions.map((_, caller) => `value ${caller}`));
   });
 }
-
-Deno.test("pgraft's SQL interface:", (t) =>
-  withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
-    const step = orderedSteps(t);
-
-    await testPlainScript(step, cluster);
-    await testSignatures(step, cluster);
-    // inKeptSessions() saves a login for each of hundreds of statements.
-    await inKeptSessions(() => testEveryNode(step, cluster))(cluster);
-
-    // This creates the roles of the later steps.
-    await inKeptSessions(() => testPrivileges(step, cluster))(cluster);
-    await testDefaultPrivileges(step, cluster);
-    await testRedirection(step, cluster);
-
-    await inKeptSessions(() => testKeyArguments(step, cluster))(cluster);
-    await inKeptSessions(() => testInvalidArguments(step, cluster))(cluster);
-    await testExtremeArguments(step, cluster);
-
-    await testViews(step, cluster);
-    await testWatchers(step, cluster);
-    await testEncodings(step, cluster);
-    await testDocumentedExamples(step, cluster);
-    await testLogListing(step, cluster);
-    await testSettings(step, cluster);
-    await testConcurrentCallers(step, cluster);
-
-    // The remaining steps disturb the cluster.
-    await testWithoutQuorum(step, cluster);
-    await testFrozenAgent(step, cluster);
-    await testFailingAgent(step, cluster);
-    await testLeadership(step, cluster);
-    await testMembership(step, cluster);
-    await testStop(step, cluster);
-  }));

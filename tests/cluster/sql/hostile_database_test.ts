@@ -14,7 +14,7 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { openTestSession, switchOverAndSettle, withSessionCluster } from "../../kits/postgres/session_kit.ts";
 
-/** Even when compressed, this exceeds what pgraft reads of a role's or database's default settings. */
+/** Even when compressed, this exceeds the 8 kB that pgraft reads of a role's or database's default settings. */
 const OVERSIZED_VALUE = "x".repeat(2_000_000);
 /** A superuser's login to the hostile database. The option overrides a default role that the owner has planted. */
 const SUPERUSER = { user: "postgres", database: HOSTILE, options: "-c role=none" };
@@ -95,7 +95,7 @@ Deno.test("in a hostile database:", (t) =>
     });
 
     await t.step("the migration of a superuser's session springs no trap", async () => {
-      // This unlogged table has rows, which would prevent the migration.
+      // HOSTILE_STATEMENTS have created this unlogged table with a row, which would prevent the migration.
       await runAsOwner(cluster, ["drop table public.carts"]);
       await using session = await openTestSession(primary.router.readWrite, SUPERUSER);
       await session.value("set work_mem = '7MB'");
@@ -117,6 +117,7 @@ Deno.test("in a hostile database:", (t) =>
 Deno.test("if one role has oversized default settings, a switchover", (t) =>
   withSessionCluster({}, async (cluster) => {
     const { primary } = await cluster.settled();
+    // `withSessionCluster()` provides two ordinary roles, app and by_password.
     // Each role's default for pgraft.session_settings lists the custom settings that the router must migrate.
     await primary.query("alter database postgres set pgraft.session_settings_complete = on");
     await primary.query("alter role app set pgraft.session_settings = 'tenant.app'");
