@@ -15,6 +15,7 @@ import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { patchedFiles, STAND_BUGS } from "../../sim/mutations/mod.ts";
 import { type ScriptFailure, tryFaultScript } from "./stand_process.ts";
 
+/** What a build of pgraft needs from the repository. */
 const PROGRAM_PATHS = [
   "deno.json",
   "deno.lock",
@@ -50,6 +51,7 @@ async function firstFailure(script: string, build: string): Promise<ScriptFailur
   return null;
 }
 
+// Each bug is a patch of the source, and names the script in docs/examples/faults that must detect it.
 for (const bug of STAND_BUGS) {
   Deno.test(`a fault script detects the mutation ${bug.name}`, () =>
     withTempDirectory(async (directory) => {
@@ -59,6 +61,7 @@ for (const bug of STAND_BUGS) {
 
       assert(failure, `${bug.script} has passed ${MAX_RUNS} times`);
       print(failure.reason);
+      // A check must have failed, and not the injection of a fault or the cluster's start.
       assertMatch(failure.reason, FAILED_CHECK);
       assertNotMatch(failure.reason, FAILED_BEFORE_ANY_FAULT);
     }));

@@ -19,10 +19,13 @@ const NEEDS = "needs root, iproute2 and nftables";
 const ignore = !canMakeNetworks();
 const WAIT_MS = 120_000;
 
+// The script cuts the primary off in both directions, and then in one. Each time it expects a failover, and that only
+// the other nodes accept writes.
 Deno.test(`an isolated primary steps down without acknowledging a commit (${NEEDS})`, { ignore }, async () => {
   await assertFaultScriptPasses("split-brain");
 });
 
+// The script cuts off the primary and one standby, and expects a failover to the other three.
 Deno.test(`of five nodes partitioned two to three, only the three accept writes (${NEEDS})`, { ignore }, async () => {
   await assertFaultScriptPasses("five-two-three");
 });
@@ -50,6 +53,7 @@ Deno.test(`the stand's prompt (${NEEDS}, loop devices and tmux)`, {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-" });
   cleanup.defer(() => Deno.remove(directory, { recursive: true }));
   await Deno.chmod(directory, 0o711);
+  // The last two steps check that the next stand cleans up after this one.
   await killStandWithHungDisk(directory);
 
   const script = `'${Deno.execPath()}' task stand; echo ended $?`;
@@ -64,6 +68,7 @@ Deno.test(`the stand's prompt (${NEEDS}, loop devices and tmux)`, {
     await until(() => terminal.shows(screen), { what: `${input} is answered`, timeoutMs: WAIT_MS });
   };
 
+  // The stand has the nodes 1 to 3. `d A B` drops the packets from A to B, and `r A B` restores that link.
   await step("shows the nodes on an empty line", () => assertAnswer("", /^NODE[^]*primary +writes[^]*stand>$/));
   await step("refuses to drop a node's link to itself", () => assertAnswer("d 1 1", /no link to itself/));
   await step("refuses an unknown node", () => assertAnswer("kill 7", /no node "7"/));
