@@ -31,6 +31,7 @@ import { ARCHIVE } from "../../wording/patterns/archive.ts";
 
 const ignore = LACKS_NEW !== "";
 const NO_RESTORE_TESTS = { "backup-test-interval": "0" };
+/** Retains only the newest full backup, and those that `backup keep` protects. */
 const SHORTEST_RETENTION = { "backup-keep-for": "0", "backup-keep-full": "1" };
 /** The tests write one word at a time to the table `notes`. This lists them all. */
 const SELECT_NOTES = "select string_agg(note, ' ' order by note) from notes";
@@ -95,6 +96,7 @@ Deno.test(`after an upgrade,${LACKS_NEW}`, { ignore }, async (t) => {
   await withOldCluster({ size: 1, flags }, async (cluster) => {
     const { primary } = await cluster.settled();
     const run = (script: string): Promise<string> => runShellOnNode(primary.agent, script);
+    // The notes "first" and "old" go into the former archive, and "young" into the new one.
     const former = await upgradeBetweenNotes(cluster);
     const listFormerFiles = async (): Promise<string> =>
       (await run(`find ${repository.path} -type f -path '*${former.id}*'`)).trim();
@@ -147,8 +149,9 @@ Deno.test(`after an upgrade,${LACKS_NEW}`, { ignore }, async (t) => {
     await step("the archives of the upgraded and of the restored cluster remain", async () => {
       const names = await listNames(join(repository.path, ARCHIVES_FOLDER));
 
-      const folders = names.filter((name) => !name.includes("."));
-      assertEquals(folders.length, 2);
+      // Each archive has one entry `ID` here, and each of its backups an entry `ID.BACKUP`.
+      const archiveIds = names.filter((name) => !name.includes("."));
+      assertEquals(archiveIds.length, 2);
       await runBackupCtl(cluster, "verify");
     });
   });
@@ -190,7 +193,7 @@ Deno.test(`after an upgrade with a long upload_interval,${LACKS_NEW}`, { ignore 
     const { primary } = await cluster.settled();
     const formerId = await currentArchiveId(cluster);
     await runCtl(cluster, SET_LONG_UPLOAD_INTERVAL);
-    // The ledger's clients insert rows and record when each was acknowledged. Each wait is for so many more rows.
+    // The ledger's clients insert rows and record when each was acknowledged. The row counts are arbitrary.
     await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });
     await ledger.untilAcknowledged(50);
     const beforeUpgrade = currentLedgerTime();
@@ -200,9 +203,11 @@ Deno.test(`after an upgrade with a long upload_interval,${LACKS_NEW}`, { ignore 
     await untilNewArchiveHasBackup(cluster, formerId);
 
     await ledger.untilAcknowledged(5);
+    // Rows are written on both sides of this time, so that a restore has some to leave out.
     const afterUpgrade = currentLedgerTime();
     await ledger.untilAcknowledged(5);
     await ledger.stop();
+    // The new archive need not wait ten minutes for those rows.
     await runCtl(cluster, "config set backup.upload_interval=1s");
     await untilRestorable(cluster);
 
@@ -210,6 +215,7 @@ Deno.test(`after an upgrade with a long upload_interval,${LACKS_NEW}`, { ignore 
       assertEquals(await notesInPreview(primary, previewEndOf(formerId)), "last");
     });
 
+    // `assertLedgerAt()` expects every row that was acknowledged before the time, and none that was sent after it.
     for (const command of ["pgraft restore --preview --to", "pgraft ctl backup restore --time"]) {
       for (const [side, time] of Object.entries({ before: beforeUpgrade, after: afterUpgrade })) {
         await t.step(`${command} restores the rows of a time ${side} the upgrade`, async () => {
@@ -240,6 +246,7 @@ Deno.test(`a rollback archives the commits that it discards, despite a long uplo
 
     await runShellOnNode(primary.agent, upgradeBlock("rollback"));
 
+    // The cluster is back on OLD, but the discarded commit is in the archive that NEW wrote.
     assertEquals(await notesInPreview(primary, `${previewEndOf(newId)} --postgresql-bin-dir ${NEW.dir}`), "last");
   });
 });

@@ -12,6 +12,7 @@ Deno.test(`a pg_hba rule that the new build rejects blocks the upgrade${LACKS_NE
   const hba = ["host all staff 10.0.0.0/8 pam", "host all all 127.0.0.1/32 scram-sha-256"];
 
   await withPgCluster({ size: 1, hba, readyTimeoutMs: UPGRADE_WAIT_MS }, async (cluster) => {
+    // This runs the upgrade, and expects it to fail with this error before it has interrupted the primary.
     await assertRefusedBeforePause(cluster, /rejects line \d+ of pgraft_hba.conf .*pam/);
   });
 });

@@ -22,6 +22,7 @@ Deno.test("the checks for a rolling upgrade:", (t) =>
     });
 
     await step("restart --check allows only the node that is already down", async () => {
+      // Without node 2 as well, only one of three nodes would be left, which is no quorum.
       await cluster.node(1).terminate();
 
       await until(async () => {

@@ -49,7 +49,10 @@ async function chooseVictim(cluster: PgCluster, role: Role): Promise<{ victim: P
   return { victim, observer: victim === leader ? standby : leader };
 }
 
-/** Starts the cluster's nth upgrade, kills a node in the phase, and returns the major version that results. */
+/**
+ * Starts an upgrade, kills a node in the phase, and returns the major version that results. A cluster numbers its
+ * upgrades from 1, so `attempt` tells this one's progress from that of an earlier one.
+ */
 async function upgradeWithKill(cluster: PgCluster, role: Role, phase: Phase, attempt: number): Promise<number> {
   const { victim, observer } = await chooseVictim(cluster, role);
   await until(async () => void okValue(await post(observer, "/v1/upgrade", { to: NEW.dir })), {
@@ -84,6 +87,7 @@ function testUntilUpgraded(step: Step, role: Role, phases: Phase[]): Promise<voi
       await step(`a kill during ${phase.name} leaves all nodes on one version, with intact tables`, async () => {
         major = await upgradeWithKill(cluster, role, phase, attempt);
 
+        // Clients can write again, and every node runs that version with the content from before the first upgrade.
         await ledger.untilAcknowledged(ROWS, UPGRADE_WAIT_MS);
         await assertVersionAndChecksums(cluster, major, checksums);
       });

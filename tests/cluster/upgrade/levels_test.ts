@@ -1,6 +1,7 @@
 // Upgrades pgraft itself. A cluster's feature level decides which features all of its nodes use, and new behavior must
 // stay off until the operator raises it. The "old" build is this source tree. The "new" one is a patched copy with one
-// more level, NEXT, which brings a new setting, a new command, and a default expiry time for tokens.
+// more level, NEXT, which brings a new setting, a new command, and a default expiry time for tokens. Its version is
+// 99.0.0, and NEWEST_LEVEL is the old build's level.
 //
 // The steps share one cluster and run in order. Nodes 1 to 3 run PostgreSQL, and node 4 is a witness, which only votes.
 // A ledger's clients write rows throughout, and record which were acknowledged. A standalone router is a connection
@@ -25,6 +26,7 @@ import { tryTool } from "../../kits/programs.ts";
 import { copyRepository, REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { orderedSteps, type Step } from "../../kits/steps.ts";
 
+/** What a build of pgraft needs from the repository. */
 const SOURCES = ["base", "cli", "pg", "raft", "server", "deploy/std_stand_ins", "main.ts", "deno.json", "deno.lock"];
 const WITNESS_ID = 4;
 const NEWCOMER_ID = 5;
@@ -101,6 +103,7 @@ class Upgrade {
       await this.replace(node, build);
       await this.assertEqualStates();
     }
+    // Each change of primary begins a new epoch.
     assertEquals((await this.cluster.settled(WAIT.timeoutMs)).epoch, epoch);
   }
 
@@ -170,13 +173,14 @@ async function testRollingChanges(step: Step, upgrade: Upgrade): Promise<void> {
   await step("the new build behaves like the old one until the level is raised", async () => {
     const token = await upgrade.makeChanges();
 
+    // At the new level, the token would get a default expiry time.
     assertEquals(token.expires_at_ms, null);
   });
 
   await step("a rolling downgrade keeps the primary", () => upgrade.roll("old"));
 }
 
-/** Upgrades nodes 1 and 3. */
+/** Upgrades nodes 1 and 3, so that the refusals name the other two. */
 async function testMixedCluster(step: Step, upgrade: Upgrade): Promise<void> {
   const [newNode, oldNode] = [upgrade.node(1), upgrade.node(2)];
   const requiresUpgrade = `requires feature level ${NEXT.level}.*upgrade pgraft on node2, node4`;
@@ -207,7 +211,7 @@ async function testMixedCluster(step: Step, upgrade: Upgrade): Promise<void> {
   }
 }
 
-/** Upgrades the remaining nodes. */
+/** Upgrades the remaining nodes: node 2, and then the witness. */
 async function testBlockers(step: Step, upgrade: Upgrade): Promise<void> {
   const witness = upgrade.node(WITNESS_ID);
 
@@ -227,6 +231,7 @@ async function testBlockers(step: Step, upgrade: Upgrade): Promise<void> {
   });
 
   await step("an old standalone router blocks the new level", async () => {
+    // The router gets a token called "edge", and stops at the end of this step.
     await using router = await spawnStandaloneRouter(upgrade.cluster, "edge");
     await until(async () => await router.isReady() || null, { what: "the old router is ready", ...WAIT });
 
@@ -248,6 +253,7 @@ async function testRaisedLevel(step: Step, upgrade: Upgrade): Promise<void> {
       ...WAIT,
     });
 
+    // The guide's command is `pgraft ctl upgrade level --yes`.
     await runShellOnNode(upgrade.node(1), docBlock("docs/operate/upgrades.md#level"));
   });
 
@@ -282,6 +288,7 @@ async function testOldBuildAtNewLevel(step: Step, upgrade: Upgrade): Promise<voi
   });
 
   await step("it also refuses if a crash has left its directory marked with the old level", async () => {
+    // The file `format` records the level that the directory's contents need.
     await Deno.writeTextFile(join(witness.directory, "format"), `level ${NEWEST_LEVEL.level} since 0.1.0\n`);
 
     await assertRefusesToStart(witness);
@@ -300,6 +307,7 @@ async function testOldBuildAtNewLevel(step: Step, upgrade: Upgrade): Promise<voi
   });
 
   await step("a node with the old build cannot join", async () => {
+    // A node runs the old build until another is installed for it.
     const error = await assertRejects(() => cluster.add(NEWCOMER_ID));
 
     assertMatch(String(error), REQUIRES_NEW_BUILD);

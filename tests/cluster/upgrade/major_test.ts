@@ -1,11 +1,11 @@
 // Upgrades clusters from the major version OLD to NEW, with the commands that `upgradeBlock()` takes from the guide:
-// - "major" upgrades, and "finish" then deletes the old version's files.
+// - "major" upgrades, and "finish" then deletes the old version's files. "rehearse" is a dry run.
 // - "keep-old" upgrades all but one standby, the kept node, from which "rollback" can restore the old version.
 //
 // CONTENT creates the tables `plain`, `parted` and the unlogged `scratch`. `assertVersionAndChecksums()` checks that
 // every node runs the given version and still has their content. A ledger's clients write rows, and record which were
-// acknowledged. The steps of a test share one cluster and run in order. Without NEW, the tests are skipped, and
-// LACKS_NEW adds the reason to their names.
+// acknowledged. The steps of a test share one cluster, by default of three nodes, and run in order. Without NEW, the
+// tests are skipped, and LACKS_NEW adds the reason to their names.
 
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
@@ -69,7 +69,7 @@ async function keptNodeOf(cluster: PgCluster): Promise<PgNode> {
   return present(cluster.nodes[(await majorsOf(cluster)).indexOf(OLD.major)], "the kept node");
 }
 
-/** pg_upgrade hard-links a table's file, so its inode stays the same unless the node is cloned. */
+/** Returns the inode of the table `plain` on each node. */
 function inodesOfTable(cluster: PgCluster): Promise<(number | null)[]> {
   return Promise.all(cluster.nodes.map(async (node) => {
     const file = await sqlValue(node, "select pg_relation_filepath('plain')");
@@ -95,6 +95,7 @@ async function testPreflight(step: Step, { cluster, primary, run }: Scenario): P
 
   await step("a role's preloaded library that the new version lacks is a blocker", async () => {
     await primary.query("create role picky");
+    // PostgreSQL 17 removed old_snapshot. Every version has auto_explain.
     await primary.query("alter role picky set session_preload_libraries = auto_explain, old_snapshot");
 
     assertMatch(await failedUpgrade(), /old_snapshot/);
@@ -140,7 +141,7 @@ async function testUpgrade(step: Step, scenario: Scenario, ledger: Ledger): Prom
 
   await step("the upgrade succeeds", () => run(upgradeBlock("major")));
 
-  await step("a session keeps its state", async () => {
+  await step("a session keeps its prepared statement and its setting", async () => {
     assertEquals((await session.query("execute mine")).rows, [["1"]]);
     assertEquals((await session.query("show work_mem")).rows, [["7MB"]]);
   });
@@ -164,6 +165,7 @@ async function testUpgrade(step: Step, scenario: Scenario, ledger: Ledger): Prom
   });
 
   await step("an unlogged table keeps its 100 rows", async () => {
+    // CONTENT inserts them. An unclean shutdown would have emptied the table.
     assertEquals(await sqlValue(primary, "select count(*) from scratch"), "100");
   });
 
@@ -268,6 +270,7 @@ Deno.test(`a major upgrade under load:${LACKS_NEW}`, { ignore }, async (t) => {
 
     await testPreflight(step, scenario);
     await testUpgrade(step, scenario, ledger);
+    // pg_upgrade hard-links a table's file, so its inode stays the same unless the node is cloned.
     await step("no node has been cloned", async () => assertEquals(await inodesOfTable(cluster), inodesBefore));
     await testAfterUpgrade(step, scenario, ledger);
   });
@@ -289,6 +292,7 @@ Deno.test(`an upgrade that can be rolled back:${LACKS_NEW}`, { ignore }, async (
 
     await step("a rollback is refused while the kept data directory is damaged", async () => {
       const { dataDir } = await keptNodeOf(cluster);
+      // This folder holds pg_control.
       await Deno.rename(join(dataDir, "global"), join(dataDir, "away"));
 
       assertMatch(await run(upgradeBlock("rollback"), EXIT_FAILURE), /old data directory is missing/);
@@ -332,6 +336,7 @@ Deno.test(`a single node with a tablespace${LACKS_NEW}`, { ignore }, async (t) =
       await run(upgradeBlock("major"));
       await run(upgradeBlock("finish"));
 
+      // A tablespace has one folder for each major version.
       await until(async () => assertEquals((await listNames(location)).length, 1), {
         what: "the old files are deleted",
       });
@@ -397,6 +402,7 @@ Deno.test(`finishing an upgrade does not reuse the files of a kept node that was
 
     await run(`${upgradeBlock("finish")}\npgraft ctl health --wait --timeout 1min`);
 
+    // With its own files, the kept node would lack the rows that were deleted by hand.
     await assertVersionAndChecksums(cluster, NEW.major, checksums);
   });
 });
@@ -408,6 +414,7 @@ Deno.test(`a second site${LACKS_NEW}`, { ignore }, async (t) => {
   await withPgCluster({ ...OLD_CLUSTER, ...TWO_SITES }, async (cluster) => {
     const step = orderedSteps(t);
     const { checksums, run } = await createContent(cluster);
+    // A node logs `AGENT.cloning` whenever it begins to clone. The standbys did so when they joined.
     const countClones = (): number => cluster.output().split(AGENT.cloning).length - 1;
     const clonesBefore = countClones();
 

@@ -39,7 +39,7 @@ async function install(cluster: PgCluster, binDir: string): Promise<void> {
   await Deno.symlink(binDir, link);
 }
 
-/** Returns the version that each node runs. The guide's command prints them at the end of its last lines. */
+/** Returns the version that each node runs, which is the last column in the table of `pgraft ctl upgrade --check`. */
 async function runningVersions(cluster: PgCluster): Promise<string[]> {
   const output = await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/upgrades.md#check"));
   return (output.match(/\d+\.\d+$/gm) ?? []).slice(-NODES);
@@ -62,6 +62,7 @@ Deno.test(`a change of the minor version:${LACKS_MINOR}`, { ignore: LACKS_MINOR 
       await step(`a rolling restart moves every node to the ${which} version`, async () => {
         const { version } = await findBinaries(binDir);
 
+        // This is `pgraft ctl restart --all --yes`.
         await runShellOnNode(cluster.node(1).agent, docBlock("docs/operate/upgrades.md#minor"));
 
         assertEquals(await runningVersions(cluster), [version, version, version]);

@@ -1,6 +1,7 @@
 // Tests the preflight checks and the edge cases of a major upgrade from OLD to NEW. An upgrade first checks and
 // rehearses, and only then pauses the clients' sessions for pg_upgrade. `upgrade()` runs the command and returns its
-// output, and `onPrimary()` runs statements and returns the last value. A witness is a node without PostgreSQL.
+// output, and `onPrimary()` runs statements and returns the last value. `assertRefusedBeforePause()` expects the
+// upgrade to fail with an error before it has interrupted the primary. A witness is a node without PostgreSQL.
 //
 // Each test has a cluster of its own. Its steps, if it has any, run in order.
 
@@ -21,10 +22,12 @@ import type { WireConnection } from "../../kits/postgres/wire.ts";
 import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { assertRefusedBeforePause, upgrade } from "./upgrade_command.ts";
 
+/** The output of an upgrade that has succeeded. */
 const UPGRADED = /runs PostgreSQL/;
 const BACKEND_DID_NOT_EXIT = /a process did not exit: postgres: .* 127.0.0.1/;
 const FAILING = { exitCode: 1 };
 
+/** A cluster has three nodes by default. */
 const THREE_NODES = {
   flags: { "postgresql-bin-dir": OLD.dir },
   parameters: { wal_level: "logical" },
@@ -46,18 +49,6 @@ function testUpgrade(
   Deno.test(name + lacks, { ignore: lacks !== "" }, async (t) => {
     await withPgCluster(options, (cluster) => run(cluster, orderedSteps(t)));
   });
-}
-
-/** Starts a client program of the old version. Disposal kills it, even if it is frozen. */
-function startClient(program: string, args: readonly string[]): ManagedProcess {
-  const client = startProcess({ name: program, command: join(OLD.dir, program), args });
-  return {
-    ...client,
-    async [Symbol.asyncDispose](): Promise<void> {
-      client.signal("SIGKILL");
-      await client.ended;
-    },
-  };
 }
 
 /** Creates the logical slot `lazy`, with a frozen consumer that confirms nothing and never times out. */
@@ -102,6 +93,7 @@ testUpgrade("with an archive_command that hangs,", {
   }
 
   await step("the upgrade stays within its --max-pause", async () => {
+    // An upgrade that waited for the archive_command, which sleeps for 1000 s, could not succeed in this time.
     assertMatch(await upgrade(cluster, { flags: "--max-pause 50s" }), UPGRADED);
   });
 });
@@ -143,6 +135,7 @@ testUpgrade("a failing ANALYZE after the upgrade", ONE_NODE, async (cluster, ste
     assertNotMatch(output, /attempt 4/);
   });
 
+  // With that timeout, the index would have raised "timed" instead of "broken".
   await step("has run without the database's statement_timeout", () => assertNotMatch(output, /timed/));
 
   await step("is reported by health", async () => assertMatch((await tryCtl(cluster, "health")).out, /ANALYZE failed/));
@@ -163,6 +156,7 @@ testUpgrade("a login trigger that writes does not make the standbys diverge", {
   await upgrade(cluster);
   await onPrimary(cluster, "drop event trigger counting");
 
+  // Each standby must end up with exactly the primary's rows.
   const logins = "(select string_agg(id::text, ' ' order by id) from logins)";
   const loginsOnPrimary = await onPrimary(cluster, `select ${logins}`);
   for (const standby of await cluster.standbys()) await untilTrue(standby, `select ${logins} = '${loginsOnPrimary}'`);
@@ -279,6 +273,7 @@ testUpgrade("on a single node,", ONE_NODE, async (cluster, step) => {
 
     await upgrade(cluster);
 
+    // pg_stats has a row for each analyzed column, and the table has one column.
     assertEquals(await onPrimary(cluster, "select count(*) from pg_stats where tablename = 'parted'"), "1");
   });
 });
@@ -341,9 +336,11 @@ testUpgrade("neither short-lived temporary tables nor SQL_ASCII names block the 
 
 testUpgrade("with logical replication,", { ...THREE_NODES, needs17: true }, async (cluster, step) => {
   const { primary } = await cluster.settled();
+  // Only the new version has this parameter, so `--set` accepts it.
   const allowPlugin = `--set 'output_plugin_libraries="$libdir/test_decoding"'`;
   await onPrimary(
     cluster,
+    // The subscription s0 never connects, and the replication origin `own` belongs to no subscription.
     "create subscription s0 connection 'host=127.0.0.1 port=1' publication p with (connect = false)",
     "alter subscription s0 enable",
     "select pg_replication_origin_create('own')",
@@ -444,6 +441,19 @@ testUpgrade("a pg_hba rule that includes a file", ONE_NODE, async (cluster, step
 
     await upgrade(cluster);
 
+    // A rule whose file is missing would have an error here.
     assertEquals(await onPrimary(cluster, "select count(error) from pg_hba_file_rules"), "0");
   });
 });
+
+/** Starts a client program of the old version. Disposal kills it, even if it is frozen. */
+function startClient(program: string, args: readonly string[]): ManagedProcess {
+  const client = startProcess({ name: program, command: join(OLD.dir, program), args });
+  return {
+    ...client,
+    async [Symbol.asyncDispose](): Promise<void> {
+      client.signal("SIGKILL");
+      await client.ended;
+    },
+  };
+}
