@@ -29,52 +29,15 @@ import { needing } from "../../kits/programs.ts";
 import { orderedSteps, type Step } from "../../kits/steps.ts";
 import { WEB_UI } from "../../wording/patterns/web_ui.ts";
 
+/** The size of `orders`. At 8 kB a block, that is 24 MB. */
 const TABLE_BLOCKS = 3000;
 /** Covers the pause between two scans of the hot set, and its loading. */
 const WARMING_TIMEOUT_MS = 180_000;
+/** Each round holds the lock for 0.2 s. The number is arbitrary. */
 const LOCK_ROUNDS = 15;
 const UNLIMITED_RATE = "0";
 
-/** Returns SQL for a table with one row per block. */
-function createTable(name: string): string {
-  return `create table ${name} (id int, filler text) with (fillfactor = 10);
-    insert into ${name} select id, repeat('x', 1000) from generate_series(1, ${TABLE_BLOCKS}) as id`;
-}
-
-/** Returns SQL that makes a table's pages hot. */
-function readRepeatedly(table: string): string {
-  return `select count(*) from ${table};`.repeat(3);
-}
-
-/** Runs statements in the database `shop`, and returns the first value of the last one. */
-async function queryShop(node: PgNode, ...statements: string[]): Promise<string> {
-  using connection = await node.connect("shop");
-  let value = "";
-  for (const statement of statements) value = (await connection.query(statement, CHANGE_TIMEOUT_MS)).rows[0]?.[0] ?? "";
-  return value;
-}
-
-/** Counts the blocks of `orders` in the node's shared buffers. */
-async function bufferedBlocks(node: PgNode): Promise<number> {
-  const sql =
-    "select count(*) from pg_buffercache where relfilenode = pg_relation_filenode('orders') and relforknumber = 0" +
-    " and reldatabase = (select oid from pg_database where datname = current_database())";
-  return Number(await queryShop(node, sql));
-}
-
-/** Returns what the status says about a node's warming; null if the node is not being warmed. */
-async function warmingOf(cluster: PgCluster, node: PgNode): Promise<WarmingJson | null> {
-  return (await cluster.view()).members.find(({ id }) => id === node.id)?.warming ?? null;
-}
-
-function untilWarming(cluster: PgCluster, node: PgNode, state: WarmingJson["state"]): Promise<WarmingJson> {
-  return until(async () => {
-    const warming = await warmingOf(cluster, node);
-    return warming?.state === state ? warming : null;
-  }, { what: `the warming of node ${node.id} is ${state}`, timeoutMs: WARMING_TIMEOUT_MS });
-}
-
-/** `share` is the part of the hot set that the standby reports as loaded. */
+/** Asserts that the standby reports over 90 % of the hot set as loaded, and has all of `orders` in its buffers. */
 async function assertWarm(cluster: PgCluster, standby: PgNode): Promise<void> {
   const { share } = await untilWarming(cluster, standby, "loaded");
   assert(present(share, "a share") > 0.9, `The share is ${share}`);
@@ -84,40 +47,6 @@ async function assertWarm(cluster: PgCluster, standby: PgNode): Promise<void> {
 async function assertNotWarmed(cluster: PgCluster, standby: PgNode): Promise<void> {
   assertEquals(await warmingOf(cluster, standby), null);
   assertEquals(await bufferedBlocks(standby), 0);
-}
-
-function untilTableIsBuffered(standby: PgNode): Promise<void> {
-  return until(async () => assert(await bufferedBlocks(standby) >= TABLE_BLOCKS), {
-    what: `node ${standby.id} has loaded the hot set`,
-    timeoutMs: WARMING_TIMEOUT_MS,
-  });
-}
-
-function setRate(cluster: PgCluster, rate: string): Promise<string> {
-  return runCtl(cluster, `config set postgresql.warming_max_rate=${rate}`);
-}
-
-/** Runs a `pgraft ctl` command line of the documentation. */
-function runDocumented(cluster: PgCluster, command: string): Promise<string> {
-  return runCtl(cluster, command.replace("pgraft ctl ", ""));
-}
-
-/** Without the restartpoint, the standby would fill its buffers by replaying the table's WAL again. */
-async function restartWithEmptyBuffers(cluster: PgCluster, standby: PgNode): Promise<void> {
-  await standby.query("checkpoint");
-  await completeMemberTask(cluster, standby, "restart");
-}
-
-/** Creates `orders`, which ends up hot on the primary, and in no standby's buffers. */
-async function createHotSet(cluster: PgCluster): Promise<void> {
-  const { primary } = await cluster.settled();
-  await runCtl(cluster, "database create shop");
-  await queryShop(primary, "create extension pg_buffercache", createTable("orders"), "vacuum freeze", "checkpoint");
-  for (const standby of await cluster.standbys()) {
-    await until(() => queryShop(standby, "table orders limit 1"), { what: "the table is replayed" });
-    await restartWithEmptyBuffers(cluster, standby);
-  }
-  await queryShop(primary, readRepeatedly("orders"));
 }
 
 /** Leaves warming on, and both standbys warm. */
@@ -130,6 +59,7 @@ async function testEnabling(step: Step, cluster: PgCluster): Promise<void> {
   await step("is off by default", () => assertNotWarmed(cluster, standby));
 
   await step("loads the hot set on a standby once it is enabled", async () => {
+    // This is `pgraft ctl database warm shop`.
     await runDocumented(cluster, docBlock("docs/operate/cache-warming.md#warm"));
 
     await assertWarm(cluster, standby);
@@ -158,6 +88,7 @@ async function testEnabling(step: Step, cluster: PgCluster): Promise<void> {
 
 async function testRollingRestart(step: Step, cluster: PgCluster): Promise<void> {
   await step("delays the switchover of a rolling restart until the new primary is warm", async () => {
+    // The table's 24 MB take about 12 s to load, so the restart has to wait.
     await setRate(cluster, "2MB");
 
     const { code, err } = await tryCtl(cluster, "restart --all --yes");
@@ -172,6 +103,7 @@ async function testColdStandby(step: Step, cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await queryShop(primary, readRepeatedly("orders"));
   const standby = present((await cluster.standbys())[0], "a standby");
+  // The table's 24 MB take about six minutes to load, so the standby stays cold during these steps.
   await setRate(cluster, "64kB");
 
   await step("is no longer reported as loaded after a restart", async () => {
@@ -225,6 +157,7 @@ async function startLoadingOnBothStandbys(cluster: PgCluster, primary: PgNode): 
 /** `underLoad()` keeps clients writing, and checks at the end that no acknowledged row is lost. */
 async function testDisturbedLoading(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
   const step = orderedSteps(t);
+  // The table's 24 MB take about 24 s to load, so the steps begin while the standbys are loading.
   await setRate(cluster, "1MB");
 
   await underLoad(cluster, async (scenario) => {
@@ -262,13 +195,6 @@ async function replaceShop(primary: PgNode): Promise<void> {
   await primary.query("drop database shop", CHANGE_TIMEOUT_MS);
   await primary.query("alter database restored rename to shop");
   await queryShop(primary, readRepeatedly("orders"), "checkpoint");
-}
-
-async function untilCaughtUp(standby: PgNode, primary: PgNode): Promise<void> {
-  const [[lsn] = []] = (await primary.query("select pg_current_wal_lsn()")).rows;
-  await until(async () => (await standby.query(`select where pg_last_wal_replay_lsn() >= '${lsn}'`)).rows[0] ?? null, {
-    what: "the standby has caught up",
-  });
 }
 
 async function testChangingHotSet(step: Step, cluster: PgCluster): Promise<void> {
@@ -310,7 +236,8 @@ Deno.test("cache warming", (t) =>
     assert(await t.step("loses no acknowledged row if it is disturbed:", (t) => testDisturbedLoading(t, cluster)));
     await testChangingHotSet(step, cluster);
 
-    await step("is turned off by dropping the extension", async () => {
+    await step("is turned off by dropping pg_prewarm", async () => {
+      // This drops pg_prewarm, which `database warm` created in `shop`.
       await runDocumented(cluster, docBlock("docs/operate/cache-warming.md#off"));
 
       await until(async () => assert((await cluster.view()).members.every(({ warming }) => !warming)), {
@@ -349,3 +276,83 @@ Deno.test("enabling cache warming without pg_buffercache", (t) =>
       });
     });
   }));
+
+/** Returns SQL for a table with one row per block. */
+function createTable(name: string): string {
+  return `create table ${name} (id int, filler text) with (fillfactor = 10);
+    insert into ${name} select id, repeat('x', 1000) from generate_series(1, ${TABLE_BLOCKS}) as id`;
+}
+
+/** Returns SQL that makes a table's pages hot. */
+function readRepeatedly(table: string): string {
+  return `select count(*) from ${table};`.repeat(3);
+}
+
+/** Runs statements in the database `shop`, and returns the first value of the last one. */
+async function queryShop(node: PgNode, ...statements: string[]): Promise<string> {
+  using connection = await node.connect("shop");
+  let value = "";
+  for (const statement of statements) value = (await connection.query(statement, CHANGE_TIMEOUT_MS)).rows[0]?.[0] ?? "";
+  return value;
+}
+
+/** Counts the blocks of `orders` in the node's shared buffers. */
+async function bufferedBlocks(node: PgNode): Promise<number> {
+  const sql =
+    "select count(*) from pg_buffercache where relfilenode = pg_relation_filenode('orders') and relforknumber = 0" +
+    " and reldatabase = (select oid from pg_database where datname = current_database())";
+  return Number(await queryShop(node, sql));
+}
+
+/** Returns what the status says about a node's warming; null if the node is not being warmed. */
+async function warmingOf(cluster: PgCluster, node: PgNode): Promise<WarmingJson | null> {
+  return (await cluster.view()).members.find(({ id }) => id === node.id)?.warming ?? null;
+}
+
+function untilWarming(cluster: PgCluster, node: PgNode, state: WarmingJson["state"]): Promise<WarmingJson> {
+  return until(async () => {
+    const warming = await warmingOf(cluster, node);
+    return warming?.state === state ? warming : null;
+  }, { what: `the warming of node ${node.id} is ${state}`, timeoutMs: WARMING_TIMEOUT_MS });
+}
+
+function untilTableIsBuffered(standby: PgNode): Promise<void> {
+  return until(async () => assert(await bufferedBlocks(standby) >= TABLE_BLOCKS), {
+    what: `node ${standby.id} has loaded the hot set`,
+    timeoutMs: WARMING_TIMEOUT_MS,
+  });
+}
+
+function setRate(cluster: PgCluster, rate: string): Promise<string> {
+  return runCtl(cluster, `config set postgresql.warming_max_rate=${rate}`);
+}
+
+/** Runs a `pgraft ctl` command line of the documentation. */
+function runDocumented(cluster: PgCluster, command: string): Promise<string> {
+  return runCtl(cluster, command.replace("pgraft ctl ", ""));
+}
+
+/** Without the restartpoint, the standby would fill its buffers by replaying the table's WAL again. */
+async function restartWithEmptyBuffers(cluster: PgCluster, standby: PgNode): Promise<void> {
+  await standby.query("checkpoint");
+  await completeMemberTask(cluster, standby, "restart");
+}
+
+/** Creates `orders`, which ends up hot on the primary, and in no standby's buffers. */
+async function createHotSet(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await runCtl(cluster, "database create shop");
+  await queryShop(primary, "create extension pg_buffercache", createTable("orders"), "vacuum freeze", "checkpoint");
+  for (const standby of await cluster.standbys()) {
+    await until(() => queryShop(standby, "table orders limit 1"), { what: "the table is replayed" });
+    await restartWithEmptyBuffers(cluster, standby);
+  }
+  await queryShop(primary, readRepeatedly("orders"));
+}
+
+async function untilCaughtUp(standby: PgNode, primary: PgNode): Promise<void> {
+  const [[lsn] = []] = (await primary.query("select pg_current_wal_lsn()")).rows;
+  await until(async () => (await standby.query(`select where pg_last_wal_replay_lsn() >= '${lsn}'`)).rows[0] ?? null, {
+    what: "the standby has caught up",
+  });
+}
