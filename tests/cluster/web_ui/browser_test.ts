@@ -1,6 +1,7 @@
 /**
  * Drives the web UI of a three-node cluster in Chromium. Each action's button opens a dialog with a "plan", which is
- * the result of a dry run, and the action runs only when that plan is confirmed.
+ * the result of a dry run, and the action runs only when that plan is confirmed. `tab.untilText()` fails unless an
+ * element comes to have the text, `tab.textOf()` is empty without such an element, and `WEB_UI` holds labels.
  *
  * The steps share the cluster, and run in order. They are grouped by subject. Each group begins on the overview of a
  * tab that is signed in as an administrator, and leaves the cluster working.
@@ -56,93 +57,20 @@ const ALL_VIEWS = [
   "upgrade",
   "node/1",
   "node/1/postgresql",
+  // The replay of the second change of primary. The first is the cluster's bootstrap.
   "change/2",
 ];
 
 const XSS_PAYLOAD = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
 /** The timeout of a statement that is meant to stay blocked. */
 const LONG_WAIT_MS = 600_000;
+/** PostgreSQL's SQLSTATE. */
 const QUERY_CANCELED = "57014";
 
 interface Fixture {
   readonly cluster: PgCluster;
   readonly browser: Browser;
   readonly tab: BrowserTab;
-}
-
-/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
-async function step(t: Deno.TestContext, name: string, run: () => void | Promise<void>): Promise<void> {
-  assert(await t.step(name, run), "The later steps were not tried");
-}
-
-/** Adds a step that checks what the tab shows at this moment. */
-async function testAccessibility(t: Deno.TestContext, tab: BrowserTab, what: string): Promise<void> {
-  await step(t, `${what} passes the accessibility checks`, async () => {
-    assertEquals(await accessibilityFaults(tab), []);
-  });
-}
-
-/** Opens an action's dialog and returns its text. Fails unless the equivalent command that it shows is valid. */
-async function openPlan(tab: BrowserTab, button: string, fields = {}): Promise<string> {
-  const plan = await planAction(tab, button, fields);
-
-  const command = await tab.textOf("dialog .command code");
-  // A quoted argument may contain spaces.
-  const [program, ...args] = command.replaceAll(/'[^']*'/g, "TEXT").split(" ");
-  assertEquals(program, "pgraft", command);
-  assertEquals(findUnknownUsage(args), null, command);
-  return plan;
-}
-
-/** Plans and confirms an action, and returns the message that reports its outcome. */
-async function performAction(tab: BrowserTab, button: string, fields = {}): Promise<string> {
-  await openPlan(tab, button, fields);
-  return await confirmPlan(tab);
-}
-
-async function signIn(tab: BrowserTab, token: string): Promise<void> {
-  await tab.type("[name=token]", token);
-  await tab.press("Enter");
-}
-
-/** A node learns of a new or revoked token a moment after the node that ctl has called. */
-async function untilTokenGets(expectedStatus: number, { agent }: PgNode, token: string): Promise<void> {
-  const headers = { authorization: `Bearer ${token}` };
-  await until(async () => {
-    const { status } = await agent.client.fetchUnauthenticated("/v1/status", { method: "HEAD", headers });
-    return status === expectedStatus || null;
-  }, { what: `the node answers the token with ${expectedStatus}` });
-}
-
-function focusedText(tab: BrowserTab): Promise<string> {
-  return tab.run("document.activeElement.textContent");
-}
-
-async function pressTabUntilFocused(tab: BrowserTab, label: string): Promise<void> {
-  await until(async () => {
-    await tab.press("Tab");
-    return await focusedText(tab) === label || null;
-  }, { what: `Tab leads to ${label}` });
-}
-
-/** Returns the URLs that the tab has requested from anything but the cluster's nodes. */
-function externalRequests({ nodes }: PgCluster, { requests }: BrowserTab): string[] {
-  // Chromium draws the icon of a date field from a data: address.
-  const ownPrefixes = ["data:", ...nodes.map(({ agent }) => `${agent.client.url}/`)];
-  return requests.filter((url) => !ownPrefixes.some((prefix) => url.startsWith(prefix)));
-}
-
-async function walReceiverPid(standby: PgNode): Promise<number> {
-  const { rows } = await standby.query("select pid from pg_stat_wal_receiver");
-  return Number(rows[0]?.[0]);
-}
-
-/** Keeps the highest number of primaries that the diagram shows at once in the page's variable `mostPrimaries`. */
-async function countPrimariesFromNowOn(tab: BrowserTab): Promise<void> {
-  await tab.run(`globalThis.mostPrimaries = 0; new MutationObserver(() => {
-    const roles = [...document.querySelectorAll(".role")].filter((one) => one.textContent.startsWith("Primary"));
-    mostPrimaries = Math.max(mostPrimaries, roles.length);
-  }).observe(document.body, { subtree: true, characterData: true, childList: true })`);
 }
 
 /** Uses a tab of its own, which is not signed in. */
@@ -166,6 +94,7 @@ async function testTokens(t: Deno.TestContext, { cluster, browser }: Fixture): P
     await signIn(tab, readToken);
 
     await tab.untilText(".node", WEB_UI.primaryRole);
+    // A plain button, such as Copy, changes nothing in the cluster.
     assertEquals(await tab.textOf("main button:enabled:not(.plain)"), "");
   });
 
@@ -198,6 +127,7 @@ async function testSwitchover(t: Deno.TestContext, { cluster, tab }: Fixture): P
   await step(t, "the plan says what happens to the one client session", async () => {
     const plan = await openPlan(tab, WEB_UI.switchoverButton);
 
+    // Whether the session can move to the new primary does not matter here, only that it is counted once.
     assertMatch(
       plan,
       /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would be terminated[^]*pgraft ctl switchover/,
@@ -247,6 +177,7 @@ async function testPausingFailover(t: Deno.TestContext, { cluster, tab }: Fixtur
 
   await step(t, "failover can be paused with only the keyboard", async () => {
     await tab.press("Enter");
+    // The first Enter has opened the dialog again. This is its confirm button.
     await pressTabUntilFocused(tab, "Pause");
     await tab.press("Enter");
 
@@ -291,12 +222,14 @@ async function testSettings(t: Deno.TestContext, { cluster, tab }: Fixture): Pro
     await confirmPlan(tab);
     await showView(tab, OVERVIEW);
 
+    // `data-code` is the kind of problem that a card on the overview reports.
     await tab.untilText("[data-code=restart]", "shared_buffers");
   });
 
   await step(t, "the history lists the change with its comment as text, but not its dry run", async () => {
     await showView(tab, "history");
 
+    // The audit log names the caller, which is the token in the node's token_file, and then the request.
     await tab.untilText("main", /shared_buffers = 48MB[^]*Audit log[^]*token_file[^]*POST \/v1\/config/);
     const history = await tab.textOf("main");
     assertStringIncludes(history, XSS_PAYLOAD);
@@ -347,6 +280,7 @@ async function testNodeActions(t: Deno.TestContext, { cluster, tab }: Fixture): 
 
     const plan = await openPlan(tab, "Add a node");
 
+    // A majority of four is three.
     assertStringIncludes(plan, "With 4 voting nodes, the quorum tolerates 1 failure");
     await closeDialog(tab);
   });
@@ -387,6 +321,7 @@ async function testUpgrade(t: Deno.TestContext, { tab }: Fixture): Promise<void>
   await step(t, "the view shows why that trial failed", async () => {
     await confirmPlan(tab);
 
+    // The plan asked for the programs in /nowhere.
     await tab.untilText(".view", /failed[^]*\d m?s\s+On .*No postgres.*nowhere/);
   });
 }
@@ -603,3 +538,78 @@ Deno.test(needing("the web UI", "chromium"), async (t) => {
     await t.step("node failures", (t) => testNodeFailures(t, fixture));
   });
 });
+
+/** Runs a step, and aborts the test if it fails, because each step builds on the one before. */
+async function step(t: Deno.TestContext, name: string, run: () => void | Promise<void>): Promise<void> {
+  assert(await t.step(name, run), "The later steps were not tried");
+}
+
+/** Adds a step that checks what the tab shows at this moment. */
+async function testAccessibility(t: Deno.TestContext, tab: BrowserTab, what: string): Promise<void> {
+  await step(t, `${what} passes the accessibility checks`, async () => {
+    assertEquals(await accessibilityFaults(tab), []);
+  });
+}
+
+/** Opens an action's dialog and returns its text. Fails unless the equivalent command that it shows is valid. */
+async function openPlan(tab: BrowserTab, button: string, fields = {}): Promise<string> {
+  const plan = await planAction(tab, button, fields);
+
+  const command = await tab.textOf("dialog .command code");
+  // A quoted argument may contain spaces.
+  const [program, ...args] = command.replaceAll(/'[^']*'/g, "TEXT").split(" ");
+  assertEquals(program, "pgraft", command);
+  assertEquals(findUnknownUsage(args), null, command);
+  return plan;
+}
+
+/** Plans and confirms an action, and returns the message that reports its outcome. */
+async function performAction(tab: BrowserTab, button: string, fields = {}): Promise<string> {
+  await openPlan(tab, button, fields);
+  return await confirmPlan(tab);
+}
+
+async function signIn(tab: BrowserTab, token: string): Promise<void> {
+  await tab.type("[name=token]", token);
+  await tab.press("Enter");
+}
+
+/** A node learns of a new or revoked token a moment after the node that ctl has called. */
+async function untilTokenGets(expectedStatus: number, { agent }: PgNode, token: string): Promise<void> {
+  const headers = { authorization: `Bearer ${token}` };
+  await until(async () => {
+    const { status } = await agent.client.fetchUnauthenticated("/v1/status", { method: "HEAD", headers });
+    return status === expectedStatus || null;
+  }, { what: `the node answers the token with ${expectedStatus}` });
+}
+
+function focusedText(tab: BrowserTab): Promise<string> {
+  return tab.run("document.activeElement.textContent");
+}
+
+async function pressTabUntilFocused(tab: BrowserTab, label: string): Promise<void> {
+  await until(async () => {
+    await tab.press("Tab");
+    return await focusedText(tab) === label || null;
+  }, { what: `Tab leads to ${label}` });
+}
+
+/** Returns the URLs that the tab has requested from anything but the cluster's nodes. */
+function externalRequests({ nodes }: PgCluster, { requests }: BrowserTab): string[] {
+  // Chromium draws the icon of a date field from a data: address.
+  const ownPrefixes = ["data:", ...nodes.map(({ agent }) => `${agent.client.url}/`)];
+  return requests.filter((url) => !ownPrefixes.some((prefix) => url.startsWith(prefix)));
+}
+
+async function walReceiverPid(standby: PgNode): Promise<number> {
+  const { rows } = await standby.query("select pid from pg_stat_wal_receiver");
+  return Number(rows[0]?.[0]);
+}
+
+/** Keeps the highest number of primaries that the diagram shows at once in the page's variable `mostPrimaries`. */
+async function countPrimariesFromNowOn(tab: BrowserTab): Promise<void> {
+  await tab.run(`globalThis.mostPrimaries = 0; new MutationObserver(() => {
+    const roles = [...document.querySelectorAll(".role")].filter((one) => one.textContent.startsWith("Primary"));
+    mostPrimaries = Math.max(mostPrimaries, roles.length);
+  }).observe(document.body, { subtree: true, characterData: true, childList: true })`);
+}

@@ -43,50 +43,6 @@ interface Fixture {
   readonly adminTab: BrowserTab;
 }
 
-/** Forwards /db/* to the nodes in turn, and skips those that are down. */
-function startLoadBalancer({ nodes }: PgCluster): LoadBalancer {
-  const accessLog: string[] = [];
-  let turn = 0;
-  const nextNode = (): PgNode => present(nodes[turn++ % nodes.length], "a node");
-
-  const server = Deno.serve({ hostname: "127.0.0.1", port: freePort(), onListen: () => {} }, async (request) => {
-    accessLog.push(`${request.url} ${request.headers.get("referer")}`);
-    const { pathname, search } = new URL(request.url);
-    if (!pathname.startsWith("/db/")) return new Response(null, { status: 404 });
-
-    const path = pathname.slice("/db".length) + search;
-    const forwarded = { method: request.method, headers: request.headers, body: await request.text() || null };
-    for (let attempt = 0; attempt < nodes.length; attempt++) {
-      const response = await nextNode().agent.client.fetchUnauthenticated(path, forwarded).catch(() => null);
-      if (response) return response;
-    }
-    return new Response(null, { status: 502 });
-  });
-  return { url: `http://127.0.0.1:${server.addr.port}/db/`, accessLog, shutdown: () => server.shutdown() };
-}
-
-async function createLink(cluster: PgCluster, { url }: LoadBalancer, permission: string): Promise<string> {
-  const printed = await runCtl(cluster, `ui --name ann --permission ${permission} --url ${url}`);
-  return printed.trim();
-}
-
-/** Runs `pg_sleep()` for long enough to be listed among the slowest statements in the activity view. */
-async function runSlowStatement(primary: PgNode): Promise<void> {
-  await primary.query("create extension if not exists pg_stat_statements");
-  await primary.query("select pg_sleep(0.3)");
-}
-
-/** Asks a node for a link for the user bob, and waits until that request is in the node's audit log. */
-async function leaveAuditEntry({ agent }: PgNode): Promise<void> {
-  const body = JSON.stringify({ name: "bob", permission: "read" });
-  const response = await agent.client.fetch("/v1/ui/links", { method: "POST", body });
-  await response.body?.cancel();
-  await until(async () => {
-    const auditLog = await Deno.readTextFile(`${agent.directory}/${AUDIT_FILE}`);
-    return auditLog.includes("bob") || null;
-  }, { what: "the request is in the audit log" });
-}
-
 async function testSignIn(t: Deno.TestContext, { cluster, balancer, adminLink, adminTab }: Fixture): Promise<void> {
   await t.step("a link signs the user in", async () => {
     await adminTab.goTo(adminLink);
@@ -112,6 +68,7 @@ async function testSignIn(t: Deno.TestContext, { cluster, balancer, adminLink, a
   await t.step("a link with the administer permission shows the text of statements", async () => {
     await showView(adminTab, "activity");
 
+    // `runSlowStatement()` ran this before the first step.
     await adminTab.untilText("table", "pg_sleep");
   });
 
@@ -201,6 +158,7 @@ async function testFailover(t: Deno.TestContext, { cluster, adminTab }: Fixture)
 
     await showView(adminTab, "history");
 
+    // `leaveAuditEntry()` asked the old primary for this link.
     await adminTab.untilText("main", /POST \/v1\/ui\/links\s+name=bob permission=read/);
   });
 }
@@ -249,3 +207,47 @@ Deno.test(needing("a sign-in link to the web UI, behind a load balancer", "chrom
     await balancer.shutdown();
   });
 });
+
+/** Forwards /db/* to the nodes in turn, and skips those that are down. */
+function startLoadBalancer({ nodes }: PgCluster): LoadBalancer {
+  const accessLog: string[] = [];
+  let turn = 0;
+  const nextNode = (): PgNode => present(nodes[turn++ % nodes.length], "a node");
+
+  const server = Deno.serve({ hostname: "127.0.0.1", port: freePort(), onListen: () => {} }, async (request) => {
+    accessLog.push(`${request.url} ${request.headers.get("referer")}`);
+    const { pathname, search } = new URL(request.url);
+    if (!pathname.startsWith("/db/")) return new Response(null, { status: 404 });
+
+    const path = pathname.slice("/db".length) + search;
+    const forwarded = { method: request.method, headers: request.headers, body: await request.text() || null };
+    for (let attempt = 0; attempt < nodes.length; attempt++) {
+      const response = await nextNode().agent.client.fetchUnauthenticated(path, forwarded).catch(() => null);
+      if (response) return response;
+    }
+    return new Response(null, { status: 502 });
+  });
+  return { url: `http://127.0.0.1:${server.addr.port}/db/`, accessLog, shutdown: () => server.shutdown() };
+}
+
+async function createLink(cluster: PgCluster, { url }: LoadBalancer, permission: string): Promise<string> {
+  const printed = await runCtl(cluster, `ui --name ann --permission ${permission} --url ${url}`);
+  return printed.trim();
+}
+
+/** Runs `pg_sleep()` for long enough to be listed among the slowest statements in the activity view. */
+async function runSlowStatement(primary: PgNode): Promise<void> {
+  await primary.query("create extension if not exists pg_stat_statements");
+  await primary.query("select pg_sleep(0.3)");
+}
+
+/** Asks a node for a link for the user bob, and waits until that request is in the node's audit log. */
+async function leaveAuditEntry({ agent }: PgNode): Promise<void> {
+  const body = JSON.stringify({ name: "bob", permission: "read" });
+  const response = await agent.client.fetch("/v1/ui/links", { method: "POST", body });
+  await response.body?.cancel();
+  await until(async () => {
+    const auditLog = await Deno.readTextFile(`${agent.directory}/${AUDIT_FILE}`);
+    return auditLog.includes("bob") || null;
+  }, { what: "the request is in the audit log" });
+}

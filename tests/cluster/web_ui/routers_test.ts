@@ -28,9 +28,11 @@ Deno.test(needing("the web UI's list of standalone routers", "chromium"), async 
   await withSessionCluster({ size: 1 }, async (cluster) => {
     await using browser = await startBrowser();
     const tab = await openWebUi(browser, cluster.node(1));
+    // They share a token called "web".
     await using _routers = await startFakeRouters(cluster, "web", [...WORKING_ROUTERS, FAILING_ROUTER]);
 
     await t.step("counts all 12 routers and their 23 clients", async () => {
+      // 11 × 2 + 1 clients.
       await tab.untilText(".standalone", /\b12\b.*\b23\b/);
     });
 
@@ -41,6 +43,7 @@ Deno.test(needing("the web UI's list of standalone routers", "chromium"), async 
     });
 
     await t.step("is cut off after six entries", async () => {
+      // Five routers, and one entry that counts the rest.
       assertEquals(await tab.run("document.querySelectorAll('.standalone li').length"), 6);
     });
 

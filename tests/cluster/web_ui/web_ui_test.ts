@@ -1,7 +1,7 @@
 /**
  * Injects faults into a three-node cluster, and checks that the web UI reports each without scrolling: in its headline,
  * and on a card that gives the remedy. It also checks the accessibility of every state, and saves a screenshot of it in
- * `dist/page`. It needs root, for a disk that can be filled.
+ * `dist/page`. Such a card has the class `finding`. The test needs root, for a disk that can be filled.
  *
  * The steps share the cluster and one tab, and run in order. Each fault is repaired before the next is injected.
  *
@@ -33,6 +33,7 @@ const HEALTHY_HEADLINE = /^Writable\. Survives the loss of one node\. Restorable
 
 const SCREENSHOT_DIR = join(REPOSITORY_ROOT, "dist", "page");
 const DAY_MS = 86_400_000;
+/** The timeout of what is meant to stay blocked, or takes long. */
 const LONG_WAIT_MS = 600_000;
 /** This many samples fill four fifths of a chart's shortest time axis. */
 const SAMPLES_TO_FILL_CHARTS = 48;
@@ -60,12 +61,7 @@ interface Fault {
   readonly card: RegExp;
 }
 
-/** Saves a screenshot of the visible screen or the whole page, and asserts that it passes the accessibility checks. */
-async function screenshotAndAudit(tab: BrowserTab, name: string, part: "screen" | "page" = "page"): Promise<void> {
-  await Deno.writeFile(join(SCREENSHOT_DIR, `${name}.png`), await tab.picture(part));
-  assertEquals(await accessibilityFaults(tab), [], name);
-}
-
+/** `testFault()` injects each of these into the healthy cluster, and waits for its headline and its card. */
 const FAULTS: readonly Fault[] = [{
   name: "a lagging standby",
   async inject({ cluster }, cleanup): Promise<void> {
@@ -150,36 +146,6 @@ const FAULTS: readonly Fault[] = [{
   card: /since [^]*Start node\d, node\d[^]*Run on each unreachable node[^]*pgraft serve/,
 }];
 
-async function untilHealthy({ cluster, tab }: Fixture): Promise<void> {
-  await cluster.settled();
-  await tab.untilText("h1", HEALTHY_HEADLINE);
-}
-
-async function untilChartsAreFilled(cluster: PgCluster): Promise<void> {
-  await until(async () => {
-    const response = await cluster.node(1).agent.client.fetch("/v1/charts");
-    const { samples } = await response.json();
-    return samples.length >= SAMPLES_TO_FILL_CHARTS || null;
-  }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
-}
-
-/** Connects a reader and three writers to the routers of nodes 1 and 2, so that the diagram and charts show traffic. */
-async function startClients(cluster: PgCluster): Promise<AsyncDisposable> {
-  await using clients = new AsyncDisposableStack();
-  for (const { router } of [cluster.node(1), cluster.node(2)]) {
-    clients.use(await connectPostgres({ address: { host: "127.0.0.1", port: router.readOnly }, user: "postgres" }));
-    clients.use(startLedger({ hosts: [{ host: "127.0.0.1", port: router.readWrite }], writers: 3, everyMs: 40 }));
-  }
-  return clients.move();
-}
-
-/** Gives node 3 a disk of its own, which a fault can fill. */
-async function mountSmallDiskForNode3(root: string): Promise<void> {
-  const disk = join(root, "node3", "data");
-  await Deno.mkdir(disk, { recursive: true });
-  await runTool(["mount", "-t", "tmpfs", "-o", "size=3g,mode=700,uid=postgres", "pgraft", disk]);
-}
-
 /** Adds the steps that check how the overview reports an event. */
 async function testReport(t: Deno.TestContext, tab: BrowserTab, expected: Omit<Fault, "inject">): Promise<void> {
   await t.step("the first card describes it", async () => {
@@ -193,6 +159,7 @@ async function testReport(t: Deno.TestContext, tab: BrowserTab, expected: Omit<F
   await t.step("the card is visible without scrolling", async () => {
     const bottom = await tab.run<number>("document.querySelector('.finding').getBoundingClientRect().bottom + scrollY");
 
+    // The tab has a laptop's screen.
     assert(bottom <= LAPTOP.height, `The card ends at ${bottom} px`);
   });
 
@@ -332,3 +299,39 @@ Deno.test({
     });
   },
 });
+
+/** Saves a screenshot of the visible screen or the whole page, and asserts that it passes the accessibility checks. */
+async function screenshotAndAudit(tab: BrowserTab, name: string, part: "screen" | "page" = "page"): Promise<void> {
+  await Deno.writeFile(join(SCREENSHOT_DIR, `${name}.png`), await tab.picture(part));
+  assertEquals(await accessibilityFaults(tab), [], name);
+}
+
+async function untilHealthy({ cluster, tab }: Fixture): Promise<void> {
+  await cluster.settled();
+  await tab.untilText("h1", HEALTHY_HEADLINE);
+}
+
+async function untilChartsAreFilled(cluster: PgCluster): Promise<void> {
+  await until(async () => {
+    const response = await cluster.node(1).agent.client.fetch("/v1/charts");
+    const { samples } = await response.json();
+    return samples.length >= SAMPLES_TO_FILL_CHARTS || null;
+  }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
+}
+
+/** Connects a reader and three writers to the routers of nodes 1 and 2, so that the diagram and charts show traffic. */
+async function startClients(cluster: PgCluster): Promise<AsyncDisposable> {
+  await using clients = new AsyncDisposableStack();
+  for (const { router } of [cluster.node(1), cluster.node(2)]) {
+    clients.use(await connectPostgres({ address: { host: "127.0.0.1", port: router.readOnly }, user: "postgres" }));
+    clients.use(startLedger({ hosts: [{ host: "127.0.0.1", port: router.readWrite }], writers: 3, everyMs: 40 }));
+  }
+  return clients.move();
+}
+
+/** Gives node 3 a disk of its own, which a fault can fill. */
+async function mountSmallDiskForNode3(root: string): Promise<void> {
+  const disk = join(root, "node3", "data");
+  await Deno.mkdir(disk, { recursive: true });
+  await runTool(["mount", "-t", "tmpfs", "-o", "size=3g,mode=700,uid=postgres", "pgraft", disk]);
+}
