@@ -37,6 +37,7 @@ async function limitOpenFiles(pid: number, limit: number): Promise<void> {
 
 /** Floods a port until the process has no file descriptor left, and then closes the connections. */
 async function exhaustRouterFiles(pid: number, port: number): Promise<void> {
+  // Any number well above ROUTER_FILE_LIMIT would do.
   using _flood = await flood([port], { count: 400 });
   await until(async () => {
     const openFiles = await listNames(`/proc/${pid}/fd`);
@@ -49,6 +50,7 @@ Deno.test("a node whose every port has more connections than the node may open f
   await withPgCluster({ size: 1, command }, async (cluster) => {
     const { primary: { agent, router }, epoch } = await cluster.settled();
     const ports = [portOf(agent.api), portOf(agent.raft), router.readWrite, router.readOnly];
+    // Each port alone gets more than NODE_FILE_LIMIT.
     using _flood = await flood(ports, { count: 1500 });
 
     await t.step("accepts a configuration change, which needs new files and connections", async () => {

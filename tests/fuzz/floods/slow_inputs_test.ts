@@ -1,6 +1,7 @@
 /**
  * Replays inputs for which the fuzzer once measured too much CPU time. A "target" is a component that the fuzzer runs
- * in this process, and a seed always generates the same input for it.
+ * in this process, and a seed always generates the same input for it. Each test's name says what its seed generates.
+ * The fuzzer allows an input 20 ms of CPU time, or 50 ms if the target handles it asynchronously.
  *
  * @module
  */

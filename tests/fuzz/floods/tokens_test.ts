@@ -16,6 +16,7 @@ import { type ClusterNode, NodeClient, okValue } from "../../kits/nodes/mod.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 
 const MB = 1024 ** 2;
+/** A node that buffered one large value for each connection would grow by 1500 × 0.9 MB, far beyond this. */
 const MAX_GROWTH_BYTES = 150 * MB;
 /** At this growth a flood ends early, before a leak exhausts the machine. */
 const ABORT_GROWTH_BYTES = 3 * MAX_GROWTH_BYTES;
@@ -73,25 +74,6 @@ const FLOODS: readonly Flood[] = [
   },
 ];
 
-async function putKey(node: ClusterNode, key: string, value: string): Promise<void> {
-  okValue(await node.client.request("PUT", `/v1/kv/${key}`, { value }));
-}
-
-async function fillStore(node: ClusterNode): Promise<void> {
-  await putKey(node, "small", "1");
-  for (let index = 0; index < LARGE_KEYS; index++) await putKey(node, `large${index}`, LARGE_VALUE);
-}
-
-async function createToken(node: ClusterNode, name: string, permission: string): Promise<string> {
-  const created = okValue(await node.client.request("POST", "/v1/tokens", { name, permission })) as { token: string };
-  return created.token;
-}
-
-async function residentBytes(node: ClusterNode): Promise<number> {
-  const [usage] = await readUsage([node.process().pid]);
-  return present(usage, "the node's usage").residentBytes;
-}
-
 /** Opens connections that pipeline the flood's request, and never read. Disposal closes them. */
 class HostileClient implements Disposable {
   readonly #sockets: Socket[] = [];
@@ -121,6 +103,51 @@ class HostileClient implements Disposable {
   }
 }
 
+for (const flood of FLOODS) {
+  Deno.test(`a flood of ${flood.name}`, async (t) => {
+    // `areServices` gives each node its own session, as systemd does.
+    await withPgCluster({ areServices: true }, async (cluster) => {
+      const { primary, epoch } = await cluster.settled();
+      await fillStore(primary.agent);
+
+      const { growthBytes, failedRequests } = await runFlood(primary.agent, flood);
+
+      await t.step("fails no request of another client", () => {
+        assertEquals(failedRequests, []);
+      });
+
+      await t.step(`takes less than ${MAX_GROWTH_BYTES / MB} MB of memory`, () => {
+        assert(growthBytes < MAX_GROWTH_BYTES, `The node grew by ${growthBytes} bytes`);
+      });
+
+      await t.step("causes no failover, which would begin a new epoch", async () => {
+        const settled = await cluster.settled();
+
+        assertEquals(settled.epoch, epoch);
+      });
+    });
+  });
+}
+
+async function putKey(node: ClusterNode, key: string, value: string): Promise<void> {
+  okValue(await node.client.request("PUT", `/v1/kv/${key}`, { value }));
+}
+
+async function fillStore(node: ClusterNode): Promise<void> {
+  await putKey(node, "small", "1");
+  for (let index = 0; index < LARGE_KEYS; index++) await putKey(node, `large${index}`, LARGE_VALUE);
+}
+
+async function createToken(node: ClusterNode, name: string, permission: string): Promise<string> {
+  const created = okValue(await node.client.request("POST", "/v1/tokens", { name, permission })) as { token: string };
+  return created.token;
+}
+
+async function residentBytes(node: ClusterNode): Promise<number> {
+  const [usage] = await readUsage([node.process().pid]);
+  return present(usage, "the node's usage").residentBytes;
+}
+
 /** Floods a node, while a bystander with a token of the same permission makes ordinary requests in each round. */
 async function runFlood(node: ClusterNode, flood: Flood): Promise<{ growthBytes: number; failedRequests: string[] }> {
   const hostileToken = await createToken(node, "hostile", flood.permission);
@@ -147,30 +174,4 @@ async function runFlood(node: ClusterNode, flood: Flood): Promise<{ growthBytes:
 
   print(`${flood.name}: ${Math.round(growthBytes / MB)} MB more`);
   return { growthBytes, failedRequests };
-}
-
-for (const flood of FLOODS) {
-  Deno.test(`a flood of ${flood.name}`, async (t) => {
-    // `areServices` gives each node its own session, as systemd does.
-    await withPgCluster({ areServices: true }, async (cluster) => {
-      const { primary, epoch } = await cluster.settled();
-      await fillStore(primary.agent);
-
-      const { growthBytes, failedRequests } = await runFlood(primary.agent, flood);
-
-      await t.step("fails no request of another client", () => {
-        assertEquals(failedRequests, []);
-      });
-
-      await t.step("takes a bounded amount of memory", () => {
-        assert(growthBytes < MAX_GROWTH_BYTES, `The node grew by ${growthBytes} bytes`);
-      });
-
-      await t.step("causes no failover, which would begin a new epoch", async () => {
-        const settled = await cluster.settled();
-
-        assertEquals(settled.epoch, epoch);
-      });
-    });
-  });
 }
