@@ -36,7 +36,7 @@ const PASSWORD = "s3cret-of-the-source";
 /** Results that depend on the source server's settings, and must be the same after a failover. */
 const SETTINGS_PROBE =
   "select '01/02/2026'::date, timestamptz '2026-03-01 23:30Z'::date, current_setting('archive_command')";
-/** The day comes first, it is past midnight in Berlin, and the archive command is the source's. */
+/** The source has datestyle 'iso, dmy', the time zone Europe/Berlin, where it is past midnight, and this command. */
 const EXPECTED_PROBE_RESULT = "2026-02-01|2026-03-02|/bin/true";
 
 interface Fixture {
@@ -47,141 +47,14 @@ interface Fixture {
   readonly major: number;
 }
 
-function guide(reference: string, replacements: Readonly<Record<string, string>> = {}): string {
-  return docBlock(reference, replacements).trim();
-}
-
-function query(machine: TestContainer, sql: string): Promise<string> {
-  const psql = "runuser -u postgres -- psql -p 5432 -h /var/run/postgresql -Atc";
-  return machine.exec(...psql.split(" "), sql);
-}
-
-/** Installs the server programs as Debian's version 18. The clients stay Debian's, which know where its sockets are. */
-async function addNewPrograms(machine: TestContainer, binDir: string): Promise<void> {
-  await sh(machine, `mkdir -p ${dirname(dirname(binDir))} /usr/lib/postgresql/18/bin`);
-  await podman("cp", dirname(binDir), `${machine.name}:${dirname(binDir)}`);
-  await sh(
-    machine,
-    `cd /usr/lib/postgresql/18/bin
-ln -s ${binDir}/postgres ${binDir}/initdb ${binDir}/pg_* ../../17/bin/psql ../../17/bin/pgbench .`,
-  );
-}
-
-/** Installs pgraft's package, PostgreSQL without a cluster, and the user `admin`, who may log in by SSH. */
-async function install(machine: TestContainer, major: number): Promise<void> {
-  await sh(machine, guide("docs/start/migrate.md#install"));
-  await sh(machine, docBlock("docs/start/quick-start.md#install"));
-  await installSshUser(machine);
-  if (NEW_BIN_DIR && major === 18) await addNewPrograms(machine, NEW_BIN_DIR);
-}
-
-/** Leaves a machine as the installation did. */
-async function reset(machine: TestContainer, major: number): Promise<void> {
-  await sh(
-    machine,
-    `systemctl disable --now pgraft; systemctl unmask postgresql@${major}-main
-rm -rf /etc/pgraft/* /var/lib/pgraft/* /etc/postgresql/${major} /var/lib/postgresql/${major}`,
-  );
-}
-
-/** The first three bytes of a machine's address. This test's own clients connect from `.1` in that network. */
-async function networkOf(machine: TestContainer): Promise<string> {
-  const address = await machine.address();
-  return address.replace(/\.\d+$/, "");
-}
-
-/** Creates a source with Debian's defaults, which admits the user `shop` only from this test's host. */
-async function createStockSource(machine: TestContainer, major: number): Promise<void> {
-  await sh(
-    machine,
-    `pg_createcluster ${major} main -o listen_addresses='*'
-echo 'host shop shop ${await networkOf(machine)}.1/32 scram-sha-256' >>/etc/postgresql/${major}/main/pg_hba.conf
-systemctl daemon-reload; systemctl start postgresql@${major}-main`,
-  );
-  await query(machine, `create role shop login password '${PASSWORD}'`);
-  await query(machine, "create database shop owner shop");
-}
-
-/** Creates a source with the ledger's table, and with settings of its own. */
-async function createCustomizedSource(machine: TestContainer, major: number): Promise<void> {
-  await sh(
-    machine,
-    `pg_createcluster ${major} main -o listen_addresses='*' -o timezone=Europe/Berlin -o datestyle='iso, dmy' \
-  -o archive_mode=on -o archive_command=/bin/true
-echo 'host postgres postgres ${await networkOf(machine)}.1/32 trust' >>/etc/postgresql/${major}/main/pg_hba.conf
-systemctl daemon-reload; systemctl start postgresql@${major}-main`,
-  );
-  await query(
-    machine,
-    `create table ${LEDGER_TABLE} (writer int, number int); alter role postgres password '${PASSWORD}'`,
-  );
-}
-
-/** Starts a ledger that writes to whichever machine's PostgreSQL accepts writes. */
-async function startLedgerOn({ first, second, third }: Fixture): Promise<Ledger> {
-  const addresses = await Promise.all([first, second, third].map((machine) => machine.address()));
-  return startLedger({ hosts: addresses.map((host) => ({ host, port: 5432 })), everyMs: 50, connectMs: 1000 });
-}
-
-/** Waits until the ledger writes again, and the machine has every row that was ever acknowledged. */
-async function assertNothingLost(ledger: Ledger, machine: TestContainer): Promise<void> {
-  await ledger.untilAcknowledged(SOME_ROWS, ADOPTION_LIMITS.timeoutMs);
-  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
-  await until(async () => {
-    const rows = new Set((await query(machine, `table ${LEDGER_TABLE}`)).split("\n"));
-    return acknowledged.every(({ writer, number }) => rows.has(`${writer}|${number}`)) || null;
-  }, { what: "the node has every acknowledged row", ...ADOPTION_LIMITS });
-}
-
-/** Runs `pgraft adopt --dry-run`, which prints what an adoption would change. */
-async function dryRunAdoption(machine: TestContainer): Promise<string> {
-  return await sh(machine, guide("docs/start/migrate.md#local-check", { "10.0.0.1": await machine.address() }));
-}
-
-/** Runs `pgraft adopt` on the source's own machine. Its output has a join token for each further node. */
-async function adoptInPlace(machine: TestContainer): Promise<string> {
-  return await sh(machine, `${guide("docs/start/migrate.md#local", { "10.0.0.1": await machine.address() })} --yes`);
-}
-
-/** Runs `pgraft init --join` on the other two machines, and waits until both are synchronous standbys. */
-async function joinOthers({ first, second, third }: Fixture, adoptionOutput: string): Promise<void> {
-  const tokens = adoptionOutput.match(/(?<=--join )\S+/g) ?? [];
-  for (const [index, machine] of [second, third].entries()) {
-    await sh(machine, guide("docs/start/migrate.md#join", { TOKEN: tokens[index] ?? "" }));
-  }
-  await until(async () => {
-    const count = await query(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'");
-    return count === "2" || null;
-  }, { what: "commits wait for the standbys", ...ADOPTION_LIMITS });
-}
-
-/** Waits for the status to warn, or to stop warning, that pg_hba.conf rejects a router's host. */
-async function untilRouterWarningIs(wanted: "shown" | "gone", machine: TestContainer): Promise<void> {
-  await until(async () => {
-    const status = await sh(machine, "pgraft ctl status");
-    const state = /[Rr]outers reject/.test(status) ? "shown" : "gone";
-    return state === wanted || null;
-  }, { what: `the warning about the routers is ${wanted}` });
-}
-
-/** Logs in as `shop` through a machine's router. The driver verifies the certificate, as sslmode=verify-full does. */
-async function connectToRouter(machine: TestContainer, ca: string): Promise<TestSession> {
-  const host = await machine.address();
-  return await openTestSession(ROUTER_PORT, {
-    host,
-    user: "shop",
-    database: "shop",
-    password: PASSWORD,
-    ssl: { ca, host },
-  });
-}
-
 async function testStockServer(t: Deno.TestContext, fixture: Fixture): Promise<void> {
   const { first, second, third, major } = fixture;
+  // Its pg_hba.conf admits the user `shop` only from this test's host, and so not through a router.
   await createStockSource(first, major);
   const dryRun = await dryRunAdoption(first);
 
   await t.step("the dry run announces the new certificate and the router's port", () => {
+    // Debian's PostgreSQL uses the self-signed snakeoil certificate. 7432 is ROUTER_PORT.
     assertMatch(dryRun, /certificate: \S+snakeoil.pem -> issued by pgraft[^]*Ports .*0.0.0.0:7432/);
   });
 
@@ -203,6 +76,7 @@ async function testStockServer(t: Deno.TestContext, fixture: Fixture): Promise<v
   });
 
   await step(t, "the warning returns for the routers of new nodes", async () => {
+    // The rule that was just added does not cover their hosts.
     await joinOthers(fixture, adoptionOutput);
 
     await untilRouterWarningIs("shown", first);
@@ -338,8 +212,10 @@ async function testRemoteAdoption(t: Deno.TestContext, fixture: Fixture): Promis
       "--password": "--yes",
     });
 
+    // The source has archive_mode on.
     await runAsAdmin(first, `${adoptFromSource} --accept archive_mode`);
 
+    // This is `pgraft adopt --status`.
     const status = await runAsAdmin(first, guide("docs/start/migrate.md#status"));
     assertMatch(status, /node2 is streaming/);
   });
@@ -387,5 +263,134 @@ for (const { release, major } of RELEASES) {
     await t.step("a customized server, in place", (t) => testAdoptionInPlace(t, fixture));
     await resetMachines();
     await t.step("a customized server, from other machines", (t) => testRemoteAdoption(t, fixture));
+  });
+}
+
+function guide(reference: string, replacements: Readonly<Record<string, string>> = {}): string {
+  return docBlock(reference, replacements).trim();
+}
+
+function query(machine: TestContainer, sql: string): Promise<string> {
+  const psql = "runuser -u postgres -- psql -p 5432 -h /var/run/postgresql -Atc";
+  return machine.exec(...psql.split(" "), sql);
+}
+
+/** Installs the server programs as Debian's version 18. The clients stay Debian's, which know where its sockets are. */
+async function addNewPrograms(machine: TestContainer, binDir: string): Promise<void> {
+  await sh(machine, `mkdir -p ${dirname(dirname(binDir))} /usr/lib/postgresql/18/bin`);
+  await podman("cp", dirname(binDir), `${machine.name}:${dirname(binDir)}`);
+  await sh(
+    machine,
+    `cd /usr/lib/postgresql/18/bin
+ln -s ${binDir}/postgres ${binDir}/initdb ${binDir}/pg_* ../../17/bin/psql ../../17/bin/pgbench .`,
+  );
+}
+
+/** Installs pgraft's package, PostgreSQL without a cluster, and the user `admin`, who may log in by SSH. */
+async function install(machine: TestContainer, major: number): Promise<void> {
+  await sh(machine, guide("docs/start/migrate.md#install"));
+  await sh(machine, docBlock("docs/start/quick-start.md#install"));
+  await installSshUser(machine);
+  if (NEW_BIN_DIR && major === 18) await addNewPrograms(machine, NEW_BIN_DIR);
+}
+
+/** Leaves a machine as the installation did. */
+async function reset(machine: TestContainer, major: number): Promise<void> {
+  await sh(
+    machine,
+    `systemctl disable --now pgraft; systemctl unmask postgresql@${major}-main
+rm -rf /etc/pgraft/* /var/lib/pgraft/* /etc/postgresql/${major} /var/lib/postgresql/${major}`,
+  );
+}
+
+/** The first three bytes of a machine's address. This test's own clients connect from `.1` in that network. */
+async function networkOf(machine: TestContainer): Promise<string> {
+  const address = await machine.address();
+  return address.replace(/\.\d+$/, "");
+}
+
+/** Creates a source with Debian's defaults, which admits the user `shop` only from this test's host. */
+async function createStockSource(machine: TestContainer, major: number): Promise<void> {
+  await sh(
+    machine,
+    `pg_createcluster ${major} main -o listen_addresses='*'
+echo 'host shop shop ${await networkOf(machine)}.1/32 scram-sha-256' >>/etc/postgresql/${major}/main/pg_hba.conf
+systemctl daemon-reload; systemctl start postgresql@${major}-main`,
+  );
+  await query(machine, `create role shop login password '${PASSWORD}'`);
+  await query(machine, "create database shop owner shop");
+}
+
+/** Creates a source with the ledger's table, and with settings of its own. */
+async function createCustomizedSource(machine: TestContainer, major: number): Promise<void> {
+  await sh(
+    machine,
+    `pg_createcluster ${major} main -o listen_addresses='*' -o timezone=Europe/Berlin -o datestyle='iso, dmy' \
+  -o archive_mode=on -o archive_command=/bin/true
+echo 'host postgres postgres ${await networkOf(machine)}.1/32 trust' >>/etc/postgresql/${major}/main/pg_hba.conf
+systemctl daemon-reload; systemctl start postgresql@${major}-main`,
+  );
+  await query(
+    machine,
+    `create table ${LEDGER_TABLE} (writer int, number int); alter role postgres password '${PASSWORD}'`,
+  );
+}
+
+/** Starts a ledger that writes to whichever machine's PostgreSQL accepts writes. */
+async function startLedgerOn({ first, second, third }: Fixture): Promise<Ledger> {
+  const addresses = await Promise.all([first, second, third].map((machine) => machine.address()));
+  return startLedger({ hosts: addresses.map((host) => ({ host, port: 5432 })), everyMs: 50, connectMs: 1000 });
+}
+
+/** Waits until the ledger writes again, and the machine has every row that was ever acknowledged. */
+async function assertNothingLost(ledger: Ledger, machine: TestContainer): Promise<void> {
+  await ledger.untilAcknowledged(SOME_ROWS, ADOPTION_LIMITS.timeoutMs);
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
+  await until(async () => {
+    const rows = new Set((await query(machine, `table ${LEDGER_TABLE}`)).split("\n"));
+    return acknowledged.every(({ writer, number }) => rows.has(`${writer}|${number}`)) || null;
+  }, { what: "the node has every acknowledged row", ...ADOPTION_LIMITS });
+}
+
+/** Runs `pgraft adopt --dry-run`, which prints what an adoption would change. */
+async function dryRunAdoption(machine: TestContainer): Promise<string> {
+  return await sh(machine, guide("docs/start/migrate.md#local-check", { "10.0.0.1": await machine.address() }));
+}
+
+/** Runs `pgraft adopt` on the source's own machine. Its output has a join token for each further node. */
+async function adoptInPlace(machine: TestContainer): Promise<string> {
+  return await sh(machine, `${guide("docs/start/migrate.md#local", { "10.0.0.1": await machine.address() })} --yes`);
+}
+
+/** Runs `pgraft init --join` on the other two machines, and waits until both are synchronous standbys. */
+async function joinOthers({ first, second, third }: Fixture, adoptionOutput: string): Promise<void> {
+  const tokens = adoptionOutput.match(/(?<=--join )\S+/g) ?? [];
+  for (const [index, machine] of [second, third].entries()) {
+    await sh(machine, guide("docs/start/migrate.md#join", { TOKEN: tokens[index] ?? "" }));
+  }
+  await until(async () => {
+    const count = await query(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'");
+    return count === "2" || null;
+  }, { what: "commits wait for the standbys", ...ADOPTION_LIMITS });
+}
+
+/** Waits for the status to warn, or to stop warning, that pg_hba.conf rejects a router's host. */
+async function untilRouterWarningIs(wanted: "shown" | "gone", machine: TestContainer): Promise<void> {
+  await until(async () => {
+    const status = await sh(machine, "pgraft ctl status");
+    const state = /[Rr]outers reject/.test(status) ? "shown" : "gone";
+    return state === wanted || null;
+  }, { what: `the warning about the routers is ${wanted}` });
+}
+
+/** Logs in as `shop` through a machine's router. The driver verifies the certificate, as sslmode=verify-full does. */
+async function connectToRouter(machine: TestContainer, ca: string): Promise<TestSession> {
+  const host = await machine.address();
+  return await openTestSession(ROUTER_PORT, {
+    host,
+    user: "shop",
+    database: "shop",
+    password: PASSWORD,
+    ssl: { ca, host },
   });
 }

@@ -43,6 +43,149 @@ interface Site {
   boot(hostname: string): Promise<TestContainer>;
 }
 
+async function formsCluster(site: Site): Promise<void> {
+  const first = await site.boot("db1");
+
+  // This runs `pgraft init`, and starts the service.
+  await sh(first, docBlock("README.md#first", { "10.0.0.1": await first.address() }));
+  site.nodes.set("db1", first);
+  for (const name of ["db2", "db3"]) site.nodes.set(name, await join(site, name));
+
+  await settledPrimary(site);
+}
+
+async function startsApplications(site: Site): Promise<void> {
+  const routerUrl = await startRouter(site);
+  await startPgBouncer(site);
+  const pooledUrl = routerUrl.replace(`:${ROUTER_PORT}`, `:${PGBOUNCER_PORT}`);
+  await sh(anyNode(site), "pgraft ctl sql query -d app 'set role app; create table public.writes (client text)'");
+
+  await sh(
+    site.app,
+    `export RUN_MIGRATIONS=1 CREATE_ADMIN=1 ADMIN_USERNAME=admin ADMIN_PASSWORD=password
+    DATABASE_URL=${routerUrl} setsid /opt/miniflux/usr/bin/miniflux > /tmp/miniflux.log 2>&1 &
+    setsid ./node write.cjs pg-boss ${pooledUrl} > /tmp/boss.log 2>&1 &`,
+  );
+
+  await untilBothWrite(site);
+}
+
+async function runsRouterUnprivileged({ app }: Site): Promise<void> {
+  const userId = await sh(app, "stat -c %u /proc/$(systemctl show pgraft-router --value -p MainPID)");
+
+  assertNotEquals(userId, "0");
+}
+
+async function addsReadReplica(site: Site): Promise<void> {
+  // This block adds `--replica` to the join.
+  await join(site, "reports", { block: "docs/operate/read-replicas.md#join" });
+}
+
+async function survivesSwitchover(site: Site): Promise<void> {
+  const primary = await settledPrimary(site);
+
+  // Miniflux keeps writing until the switchover has ended, and any error fails the step.
+  await Promise.all([
+    sh(primary.machine, "pgraft ctl switchover --yes").finally(() => sh(site.app, "touch /tmp/switched")),
+    sh(site.app, `until [ -e /tmp/switched ]; do ${WRITE_WITH_MINIFLUX} || exit; done`),
+  ]);
+
+  await untilBothWrite(site);
+  const jobErrors = await sh(site.app, "grep -v ^ok /tmp/boss.log || true");
+  assertEquals(jobErrors, "");
+}
+
+async function survivesCrash(site: Site): Promise<void> {
+  const primary = await settledPrimary(site);
+
+  // The first line of this file is the postmaster's PID.
+  await sh(primary.machine, "kill -9 $(head -1 /var/lib/pgraft/pg/postmaster.pid)");
+
+  await untilBothWrite(site);
+}
+
+async function survivesLostMachine(site: Site): Promise<void> {
+  const primary = await settledPrimary(site);
+
+  await loseMachine(primary.machine);
+  site.nodes.delete(primary.name);
+
+  await untilBothWrite(site);
+  await replaceNode(site, primary.name);
+}
+
+/** `router init` wrote the nodes' addresses into a file. The router must learn of their successors by itself. */
+async function outlivesOriginalNodes(site: Site): Promise<void> {
+  const configuredApis = await sh(site.app, "grep ROUTER_API /etc/pgraft-router/cluster.env");
+
+  for (const [name, machine] of [...site.nodes]) {
+    const isConfigured = configuredApis.includes(`//${await machine.address()}:`);
+    if (!isConfigured) continue;
+    await settledPrimary(site);
+    await sh(machine, "systemctl stop pgraft");
+    site.nodes.delete(name);
+    await untilBothWrite(site);
+    await replaceNode(site, name);
+  }
+  await sh(site.app, "systemctl restart pgraft-router");
+
+  await untilBothWrite(site);
+}
+
+async function keepsWrites(site: Site): Promise<void> {
+  const jobs = await sh(site.app, COUNT_FINISHED_JOBS);
+  const categories = await sh(site.app, "wc -l < /tmp/categories");
+
+  // Miniflux creates one category itself, so there are more than were counted.
+  const sql = `select 'all present' where (select count(*) from public.writes) >= ${jobs}
+    and (select count(*) from public.categories) > ${categories}`;
+  const result = await sh(anyNode(site), `pgraft ctl sql query -d app "${sql}"`);
+
+  assertMatch(result, /all present/);
+}
+
+async function explainsRevokedToken(site: Site): Promise<void> {
+  // `web` is the token of the router on the application's host.
+  await sh(anyNode(site), "pgraft ctl token revoke web --yes");
+
+  await retry(site.app, "journalctl -u pgraft-router | grep 'revoked.*pgraft ctl token router'");
+}
+
+const STEPS = {
+  "three nodes form a cluster under their host names": formsCluster,
+  "both applications write through the router": startsApplications,
+  "the router does not run as root": runsRouterUnprivileged,
+  "a read replica joins": addsReadReplica,
+  "a switchover causes no application error": survivesSwitchover,
+  "both applications recover from a crash of the primary": survivesCrash,
+  "both applications recover from the loss of a machine, which is then replaced": survivesLostMachine,
+  "the router restarts after every node in its configuration has been replaced": outlivesOriginalNodes,
+  "every acknowledged write is present": keepsWrites,
+  "the router's log explains how to replace a revoked token": explainsRevokedToken,
+};
+
+containerTest("Miniflux and pg-boss run on a cluster that follows the README", ["dpkg-deb", "npm"], async (t) => {
+  await using packages = await createPackageFolder();
+  await buildPackages(packages.path);
+  await using network = await createEngineObject("network");
+  await using cleanup = new AsyncDisposableStack();
+  const prepareImage = (installScript: string): Promise<BootMachine> =>
+    prepareMachine(cleanup, packages.path, async (machine) => void await sh(machine, installScript));
+  // This block installs pgraft's package and PostgreSQL.
+  const bootNode = await prepareImage(docBlock("README.md#install"));
+  const bootApp = await prepareImage(INSTALL_APPLICATIONS);
+  const app = await bootApp(network.name, "web");
+  const site: Site = { nodes: new Map(), app, boot: (hostname) => bootNode(network.name, hostname) };
+
+  for (const [name, run] of Object.entries(STEPS)) {
+    const hasPassed = await t.step(name, () => run(site));
+    // The later steps would only time out, so end the test with the logs.
+    if (!hasPassed) {
+      throw new Error(await sh(app, "journalctl -u pgraft-router -u pgbouncer -n 30; tail /tmp/*.log || true"));
+    }
+  }
+});
+
 function anyNode({ nodes }: Site): TestContainer {
   return present([...nodes.values()].at(0), "a node");
 }
@@ -112,125 +255,6 @@ async function startPgBouncer(site: Site): Promise<void> {
   await sh(site.app, `cd /tmp\n${docBlock("docs/operate/pooling.md#start")}`);
 }
 
-async function formsCluster(site: Site): Promise<void> {
-  const first = await site.boot("db1");
-
-  // This runs `pgraft init`, and starts the service.
-  await sh(first, docBlock("README.md#first", { "10.0.0.1": await first.address() }));
-  site.nodes.set("db1", first);
-  for (const name of ["db2", "db3"]) site.nodes.set(name, await join(site, name));
-
-  await settledPrimary(site);
-}
-
-async function startsApplications(site: Site): Promise<void> {
-  const routerUrl = await startRouter(site);
-  await startPgBouncer(site);
-  const pooledUrl = routerUrl.replace(`:${ROUTER_PORT}`, `:${PGBOUNCER_PORT}`);
-  await sh(anyNode(site), "pgraft ctl sql query -d app 'set role app; create table public.writes (client text)'");
-
-  await sh(
-    site.app,
-    `export RUN_MIGRATIONS=1 CREATE_ADMIN=1 ADMIN_USERNAME=admin ADMIN_PASSWORD=password
-    DATABASE_URL=${routerUrl} setsid /opt/miniflux/usr/bin/miniflux > /tmp/miniflux.log 2>&1 &
-    setsid ./node write.cjs pg-boss ${pooledUrl} > /tmp/boss.log 2>&1 &`,
-  );
-
-  await untilBothWrite(site);
-}
-
-async function runsRouterUnprivileged({ app }: Site): Promise<void> {
-  const userId = await sh(app, "stat -c %u /proc/$(systemctl show pgraft-router --value -p MainPID)");
-
-  assertNotEquals(userId, "0");
-}
-
-async function addsReadReplica(site: Site): Promise<void> {
-  // This block adds `--replica` to the join.
-  await join(site, "reports", { block: "docs/operate/read-replicas.md#join" });
-}
-
-async function survivesSwitchover(site: Site): Promise<void> {
-  const primary = await settledPrimary(site);
-
-  // Miniflux keeps writing until the switchover has ended, and any error fails the step.
-  await Promise.all([
-    sh(primary.machine, "pgraft ctl switchover --yes").finally(() => sh(site.app, "touch /tmp/switched")),
-    sh(site.app, `until [ -e /tmp/switched ]; do ${WRITE_WITH_MINIFLUX} || exit; done`),
-  ]);
-
-  await untilBothWrite(site);
-  const jobErrors = await sh(site.app, "grep -v ^ok /tmp/boss.log || true");
-  assertEquals(jobErrors, "");
-}
-
-async function survivesCrash(site: Site): Promise<void> {
-  const primary = await settledPrimary(site);
-
-  await sh(primary.machine, "kill -9 $(head -1 /var/lib/pgraft/pg/postmaster.pid)");
-
-  await untilBothWrite(site);
-}
-
-async function survivesLostMachine(site: Site): Promise<void> {
-  const primary = await settledPrimary(site);
-
-  await loseMachine(primary.machine);
-  site.nodes.delete(primary.name);
-
-  await untilBothWrite(site);
-  await replaceNode(site, primary.name);
-}
-
-/** `router init` wrote the nodes' addresses into a file. The router must learn of their successors by itself. */
-async function outlivesOriginalNodes(site: Site): Promise<void> {
-  const configuredApis = await sh(site.app, "grep ROUTER_API /etc/pgraft-router/cluster.env");
-
-  for (const [name, machine] of [...site.nodes]) {
-    const isConfigured = configuredApis.includes(`//${await machine.address()}:`);
-    if (!isConfigured) continue;
-    await settledPrimary(site);
-    await sh(machine, "systemctl stop pgraft");
-    site.nodes.delete(name);
-    await untilBothWrite(site);
-    await replaceNode(site, name);
-  }
-  await sh(site.app, "systemctl restart pgraft-router");
-
-  await untilBothWrite(site);
-}
-
-async function keepsWrites(site: Site): Promise<void> {
-  const jobs = await sh(site.app, COUNT_FINISHED_JOBS);
-  const categories = await sh(site.app, "wc -l < /tmp/categories");
-
-  // Miniflux creates one category itself, so there are more than were counted.
-  const sql = `select 'all present' where (select count(*) from public.writes) >= ${jobs}
-    and (select count(*) from public.categories) > ${categories}`;
-  const result = await sh(anyNode(site), `pgraft ctl sql query -d app "${sql}"`);
-
-  assertMatch(result, /all present/);
-}
-
-async function explainsRevokedToken(site: Site): Promise<void> {
-  await sh(anyNode(site), "pgraft ctl token revoke web --yes");
-
-  await retry(site.app, "journalctl -u pgraft-router | grep 'revoked.*pgraft ctl token router'");
-}
-
-const STEPS = {
-  "three nodes form a cluster under their host names": formsCluster,
-  "both applications write through the router": startsApplications,
-  "the router does not run as root": runsRouterUnprivileged,
-  "a read replica joins": addsReadReplica,
-  "a switchover causes no application error": survivesSwitchover,
-  "both applications recover from a crash of the primary": survivesCrash,
-  "both applications recover from the loss of a machine, which is then replaced": survivesLostMachine,
-  "the router restarts after every node in its configuration has been replaced": outlivesOriginalNodes,
-  "every acknowledged write is present": keepsWrites,
-  "the router's log explains how to replace a revoked token": explainsRevokedToken,
-};
-
 /** Builds pgraft's Debian package in a folder, and adds the pg-boss worker with its Node.js. */
 async function buildPackages(folder: string): Promise<void> {
   await runInSourceTree(`${docBlock("docs/releasing.md#deb", { dist: folder })}
@@ -238,25 +262,3 @@ async function buildPackages(folder: string): Promise<void> {
     npm install --silent --prefix ${folder} pg-boss@12.45.0
     cp "$(node --print process.execPath)" ${folder}`);
 }
-
-containerTest("Miniflux and pg-boss run on a cluster that follows the README", ["dpkg-deb", "npm"], async (t) => {
-  await using packages = await createPackageFolder();
-  await buildPackages(packages.path);
-  await using network = await createEngineObject("network");
-  await using cleanup = new AsyncDisposableStack();
-  const prepareImage = (installScript: string): Promise<BootMachine> =>
-    prepareMachine(cleanup, packages.path, async (machine) => void await sh(machine, installScript));
-  // This block installs pgraft's package and PostgreSQL.
-  const bootNode = await prepareImage(docBlock("README.md#install"));
-  const bootApp = await prepareImage(INSTALL_APPLICATIONS);
-  const app = await bootApp(network.name, "web");
-  const site: Site = { nodes: new Map(), app, boot: (hostname) => bootNode(network.name, hostname) };
-
-  for (const [name, run] of Object.entries(STEPS)) {
-    const hasPassed = await t.step(name, () => run(site));
-    // The later steps would only time out, so end the test with the logs.
-    if (!hasPassed) {
-      throw new Error(await sh(app, "journalctl -u pgraft-router -u pgbouncer -n 30; tail /tmp/*.log || true"));
-    }
-  }
-});

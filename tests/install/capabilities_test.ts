@@ -12,6 +12,7 @@ import { SourceServer } from "../cluster/adopt/source_server.ts";
 const CAPABILITIES = "+net_bind_service,+dac_read_search";
 /** The same two capabilities, bits 10 and 2, as /proc shows them in hexadecimal. */
 const CAPABILITY_MASK = "404";
+/** Any port below 1024 needs net_bind_service. */
 const PRIVILEGED_PORT = 918;
 const CONFIG = '--config "$ROOT/node1/pgraft.conf"';
 
@@ -48,6 +49,7 @@ Deno.test("a node with ambient capabilities", async (t) => {
   await t.step("passes no capability to PostgreSQL", async () => {
     const permitted = await server.run("grep CapPrm /proc/$(head -n 1 pg/data/postmaster.pid)/status");
 
+    // The mask of permitted capabilities is all zeros.
     assertMatch(permitted, /^CapPrm:\s0+$/);
   });
 });

@@ -16,6 +16,7 @@ import { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kuberne
 
 const TIMEOUT_MS = 120_000;
 const POLLING = { timeoutMs: TIMEOUT_MS, longestPauseMs: 1000 };
+/** kubectl's selector for the servers. */
 const SERVERS = "-l app.kubernetes.io/component=node";
 /** Stands for the zone of a server that a topology spread constraint keeps pending. */
 const PENDING = "pending";
@@ -138,6 +139,7 @@ const FOREIGN_OBJECTS = [
 ];
 
 async function testForeignObjects(t: Deno.TestContext, kube: Kubernetes): Promise<void> {
+  // A machine's name is its zone and a number, so this is one machine in zone a.
   const namespace = await Namespace.create(kube, "names", ["a1"]);
   const installWithWalVolumes = (): Promise<string> => namespace.helm("install", "--set storage.wal.size=1Gi");
   const upgradeToGeneratedTls = (): Promise<string> => namespace.helm("upgrade", "--set tls.secretName=");
@@ -179,10 +181,12 @@ async function testForeignObjects(t: Deno.TestContext, kube: Kubernetes): Promis
     await namespace.helm("upgrade");
 
     const uri = await namespace.run("kubectl get secret db-shop -o 'jsonpath={.data.uri}' | base64 -d");
+    // `createSecret()` has set the password "theirs".
     assertStringIncludes(uri, ":theirs@");
   });
 
   await step(t, "an installation accepts what helm uninstall has left", async () => {
+    // This is `helm uninstall db`.
     await namespace.run(docBlock("docs/start/kubernetes.md#uninstall"));
 
     await namespace.helm("install");
@@ -218,16 +222,18 @@ async function testSchedulingValues(t: Deno.TestContext, kube: Kubernetes): Prom
   await namespace.addValues(SCHEDULING_VALUES);
   await namespace.helm("install");
   await namespace.untilServersAreIn(["a", "b", "c"]);
-  // An upgrade adds the second job.
+  // The installation has run the job db-apply, and an upgrade adds db-shrink.
   await namespace.helm("upgrade");
   await namespace.run(`kubectl wait --for=condition=PodScheduled pods --all --timeout=${TIMEOUT_MS}ms`);
   const pods = await namespace.pods();
 
   await t.step("three servers, two routers, two poolers and two jobs are scheduled", () => {
+    // These are the chart's default numbers of replicas.
     assertEquals(pods.length, 3 + 2 + 2 + 2);
   });
 
   await t.step("every pod follows the node affinity", () => {
+    // SCHEDULING_VALUES exclude zone d. A machine's full name begins with the namespace.
     for (const { metadata, spec } of pods) assertMatch(spec.nodeName ?? "", /^tainted-[abc]/, metadata.name);
   });
 
@@ -240,7 +246,7 @@ async function testSchedulingValues(t: Deno.TestContext, kube: Kubernetes): Prom
   });
 }
 
-/** Each zone has one machine here. */
+/** By default the chart requires a machine for each server. Each zone has one here, so a zone names a machine. */
 async function testSpreadOverMachines(t: Deno.TestContext, kube: Kubernetes): Promise<void> {
   const namespace = await Namespace.create(kube, "machines", ["a1", "b1"]);
 
@@ -277,6 +283,7 @@ async function testSpreadOverZones(t: Deno.TestContext, kube: Kubernetes): Promi
   const namespace = await Namespace.create(kube, "zones", ["a1", "a2", "a3", "b1", "b2", "b3"]);
 
   await step(t, "a fifth server stays pending rather than give one zone a quorum", async () => {
+    // Machines are free, but a third server in one zone would be a majority of five.
     await namespace.helm("install", "--set spread.zones=require,replicas=5");
 
     await namespace.untilServersAreIn(["a", "a", "b", "b", PENDING]);
@@ -358,6 +365,7 @@ async function testGrowingVolumes(t: Deno.TestContext, kube: Kubernetes): Promis
       return lostIds.split(" ").every((id) => !claimIds.includes(id)) || null;
     }, { what: "the old claims are deleted", ...POLLING });
     const listSizes = "kubectl get pvc --no-headers -o custom-columns=:.spec.resources.requests.storage | xargs";
+    // The three data claims, and then the three WAL claims.
     await until(async () => await namespace.run(listSizes) === "20Gi 20Gi 20Gi 2Gi 2Gi 2Gi" || null, {
       what: "the new claims have the new sizes",
       ...POLLING,

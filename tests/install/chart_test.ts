@@ -1,6 +1,7 @@
 /**
  * Tests the Helm chart by rendering it, without a Kubernetes cluster. The release is called `db`, so its database
  * servers are the pods db-0, db-1 and so on. By default there are three, and one user and database, both called `app`.
+ * `assertRejected(values, hint)` renders with `--set=values`, and expects an error that contains the hint.
  *
  * @module
  */
@@ -29,55 +30,6 @@ interface RenderedJob extends RenderedObject {
 const OWN_SECRETS = "existingSecret=a,users.app.passwordSecret=b";
 const RELEASE_VERSION = "1.2.0-rc.1";
 const RELEASE_IMAGE = "localhost:5000/owner/pgraft:1.2.0-rc.1-pg17";
-
-/** Registers a test that is skipped without Helm. */
-function helmTest(name: string, run: () => Promise<void>): void {
-  Deno.test(needing(name, "helm"), run);
-}
-
-/** `values` are in the syntax of `--set`. */
-function templateCommand(values: string, release: string): string[] {
-  return ["helm", "template", release, "deploy/chart", `--set=${values}`];
-}
-
-/** Returns the chart's objects as YAML. Throws if the chart rejects the values. */
-function render(values: string): Promise<string> {
-  return runTool(templateCommand(values, "db"), { cwd: REPOSITORY_ROOT });
-}
-
-async function renderObject<T extends RenderedObject>(name: string, values: string): Promise<T> {
-  const objects = loadAll(await render(values)) as (T | null)[];
-  return present(objects.find((object) => object?.metadata.name === name), name);
-}
-
-/** Asserts that the chart rejects the values with a message that contains `hint`. */
-async function assertRejected(values: string, hint: string, { release = "db" } = {}): Promise<void> {
-  const { code, stderr } = await tryTool(templateCommand(values, release), { cwd: REPOSITORY_ROOT });
-  assertNotEquals(code, 0, values);
-  assertStringIncludes(stderr, hint);
-}
-
-/**
- * Runs the script of the job that removes surplus members before an upgrade to four servers, db-0 to db-3. Returns
- * whether it went on to apply the new member list. `listMembers` stands in for `pgraft ctl node list --json`.
- */
-async function shrinkJobApplies({ listMembers }: { listMembers: string }): Promise<boolean> {
-  const job = await renderObject<RenderedJob>("db-shrink", "replicas=4");
-  const [_shell, _flags, script] = job.spec.template.spec.containers[0]?.args ?? [];
-  // Every DNS lookup succeeds, and `pgraft ctl config apply` only prints a word.
-  const stubs = `getent() { :; }; pgraft() { if [ $3 = apply ]; then echo applied; else ${listMembers}; fi; }`;
-
-  const output = await runTool(["bash", "-ec", `${stubs}\n${script}`]);
-
-  assertMatch(output, /^(applied)?$/);
-  return output === "applied";
-}
-
-/** Packages the chart as the release workflow does, and returns the archive's path. */
-async function packageChart(folder: string): Promise<string> {
-  await runTool([".ci/chart", RELEASE_VERSION, RELEASE_IMAGE, folder], { cwd: REPOSITORY_ROOT });
-  return `${folder}/pgraft-chart-${RELEASE_VERSION}.tgz`;
-}
 
 helmTest("the plain manifest matches the chart (regenerate it with deno task docs manifest)", async () => {
   const committed = await Deno.readTextFile(MANIFEST_FILE);
@@ -111,6 +63,7 @@ helmTest("the chart rejects a user with the superuser's name", async () => {
 });
 
 helmTest("the chart rejects users whose names differ only in case", async () => {
+  // The user `app` exists by default.
   await assertRejected("users.APP.database=app", "would share the Secret");
 });
 
@@ -145,13 +98,14 @@ helmTest("the chart rejects a second location for backups beside an S3 repositor
   );
 });
 
-// By default a server is limited to 1Gi of memory, and requests 500m of CPU.
+// By default a server is limited to 1Gi of memory (1074M), and requests 500m of CPU. A router requests 128Mi.
 helmTest("the chart rejects a resource request above its limit", async () => {
   await assertRejected("resources.requests.memory=1100M", "lower resources.requests.memory");
   await assertRejected("resources.limits.cpu=0.25", "lower resources.requests.cpu");
   await assertRejected("router.resources.limits.memory=100Mi", "lower router.resources.requests.memory");
 });
 
+// `render()` throws if the chart rejects the values. The defaults are a limit of 1Gi and a request of 500m.
 helmTest("the chart accepts a resource request up to its limit, in any unit", async () => {
   await render("resources.requests.memory=1024Mi,resources.limits.cpu=0.5");
   await render("resources.requests.memory=1e9,resources.requests.cpu=700m,resources.limits.cpu=0.7");
@@ -164,6 +118,7 @@ helmTest("the chart accepts the removal of resource requests", async () => {
 helmTest("a memory limit alone sets a server's memory, with no conflicting default request", async () => {
   const rendered = await render("resources.limits.memory=512Mi");
 
+  // The CPU request is the default. Kubernetes takes a missing memory request from the limit.
   assertStringIncludes(rendered, 'resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"500m"}}');
 });
 
@@ -193,11 +148,13 @@ helmTest("a driver without libpq understands every option in a user's URIs", asy
   }
 });
 
+// The shrink job runs before an upgrade, here to four servers, db-0 to db-3. It applies the new list of members, which
+// removes any others. `listMembers` is a shell command that stands in for listing the current ones.
 helmTest("the shrink job does nothing if no member is surplus", async () => {
   assertEquals(await shrinkJobApplies({ listMembers: `echo '"db-0" "db-1" "db-2"'` }), false);
 });
 
-helmTest("the shrink job applies if any member is beyond the last server", async () => {
+helmTest("the shrink job applies if any member is beyond the last server, db-3", async () => {
   assertEquals(await shrinkJobApplies({ listMembers: `echo '"db-0" "db-1" "db-2" "db-3" "db-4"'` }), true);
   assertEquals(await shrinkJobApplies({ listMembers: `echo '"db-0" "db-1" "db-2" "db-3" "db-5"'` }), true);
 });
@@ -225,3 +182,49 @@ helmTest("a packaged chart uses only the image of pgraft's release", async () =>
   const images = new Set(rendered.match(/(?<= image: ").*(?=")/g));
   assertEquals(images, new Set([RELEASE_IMAGE]));
 });
+
+/** Registers a test that is skipped without Helm. */
+function helmTest(name: string, run: () => Promise<void>): void {
+  Deno.test(needing(name, "helm"), run);
+}
+
+/** `values` are in the syntax of `--set`. */
+function templateCommand(values: string, release: string): string[] {
+  return ["helm", "template", release, "deploy/chart", `--set=${values}`];
+}
+
+/** Returns the chart's objects as YAML. Throws if the chart rejects the values. */
+function render(values: string): Promise<string> {
+  return runTool(templateCommand(values, "db"), { cwd: REPOSITORY_ROOT });
+}
+
+async function renderObject<T extends RenderedObject>(name: string, values: string): Promise<T> {
+  const objects = loadAll(await render(values)) as (T | null)[];
+  return present(objects.find((object) => object?.metadata.name === name), name);
+}
+
+/** Asserts that the chart rejects the values with a message that contains `hint`. */
+async function assertRejected(values: string, hint: string, { release = "db" } = {}): Promise<void> {
+  const { code, stderr } = await tryTool(templateCommand(values, release), { cwd: REPOSITORY_ROOT });
+  assertNotEquals(code, 0, values);
+  assertStringIncludes(stderr, hint);
+}
+
+/** Runs the shrink job's script, with `listMembers` for `pgraft ctl node list --json`. Returns whether it applied. */
+async function shrinkJobApplies({ listMembers }: { listMembers: string }): Promise<boolean> {
+  const job = await renderObject<RenderedJob>("db-shrink", "replicas=4");
+  const [_shell, _flags, script] = job.spec.template.spec.containers[0]?.args ?? [];
+  // Every DNS lookup succeeds, and `pgraft ctl config apply` only prints a word.
+  const stubs = `getent() { :; }; pgraft() { if [ $3 = apply ]; then echo applied; else ${listMembers}; fi; }`;
+
+  const output = await runTool(["bash", "-ec", `${stubs}\n${script}`]);
+
+  assertMatch(output, /^(applied)?$/);
+  return output === "applied";
+}
+
+/** Packages the chart as the release workflow does, and returns the archive's path. */
+async function packageChart(folder: string): Promise<string> {
+  await runTool([".ci/chart", RELEASE_VERSION, RELEASE_IMAGE, folder], { cwd: REPOSITORY_ROOT });
+  return `${folder}/pgraft-chart-${RELEASE_VERSION}.tgz`;
+}

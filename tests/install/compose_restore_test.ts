@@ -33,6 +33,34 @@ const CREATE_FOLDERS = `mkdir backups safe srv
   printf 'aws_access_key_id = tester\\naws_secret_access_key = ${S3_SECRET}\\n' >safe/s3-credentials
   chmod 600 safe/*; chown -R 999:999 backups safe srv`;
 
+containerTest("the backup guide works on compose.yaml", [...DOCKER_PROGRAMS, "minio"], async (t) => {
+  const port = freePort();
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) });
+  const superuser = await startCluster(shell, port);
+  // The guide's steps expect this user and this database.
+  await queryWhenOpen(superuser, "create role app login password 'of app'");
+  await queryWhenOpen(superuser, "create database shop owner app");
+
+  await followBackupGuide(t, {
+    onMember: (script) => runOnNode(shell, script),
+    elsewhere: (script) => runOnEmptyMachine(shell, script),
+    s3: { endpoint: "http://s3:9000", region: "us-east-1" },
+    nodeFlags: "--address 127.0.0.1 --dir /srv/unverified",
+    destroy: () => destroyCluster(shell),
+    comeBack: (restoreCommand) => restoreCluster(shell, restoreCommand),
+  });
+
+  await t.step("a restart with PGRAFT_RESTORE_TO still set does not restore again", async () => {
+    // The cluster was restored without this table. The value is arbitrary.
+    await queryWhenOpen(superuser, "create table if not exists kept as select 42 as n");
+
+    await shell.run("docker compose restart pg1 pg2 pg3");
+    await untilNodesServe(shell);
+
+    assertEquals(await queryWhenOpen(superuser, "table kept"), ["42"]);
+  });
+});
+
 /** Configures the nodes' backups, and adds two services to the project: an S3 server, and an empty machine. */
 function writeOverride(
   { directory }: DockerShell,
@@ -102,29 +130,3 @@ async function startCluster(shell: DockerShell, port: number): Promise<WireAddre
   await untilNodesServe(shell);
   return { host: "127.0.0.1", port, password };
 }
-
-containerTest("the backup guide works on compose.yaml", [...DOCKER_PROGRAMS, "minio"], async (t) => {
-  const port = freePort();
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), UI_PORT: String(freePort()) });
-  const superuser = await startCluster(shell, port);
-  await queryWhenOpen(superuser, "create role app login password 'of app'");
-  await queryWhenOpen(superuser, "create database shop owner app");
-
-  await followBackupGuide(t, {
-    onMember: (script) => runOnNode(shell, script),
-    elsewhere: (script) => runOnEmptyMachine(shell, script),
-    s3: { endpoint: "http://s3:9000", region: "us-east-1" },
-    nodeFlags: "--address 127.0.0.1 --dir /srv/unverified",
-    destroy: () => destroyCluster(shell),
-    comeBack: (restoreCommand) => restoreCluster(shell, restoreCommand),
-  });
-
-  await t.step("a restart with PGRAFT_RESTORE_TO still set does not restore again", async () => {
-    await queryWhenOpen(superuser, "create table if not exists kept as select 42 as n");
-
-    await shell.run("docker compose restart pg1 pg2 pg3");
-    await untilNodesServe(shell);
-
-    assertEquals(await queryWhenOpen(superuser, "table kept"), ["42"]);
-  });
-});

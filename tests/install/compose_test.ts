@@ -46,59 +46,6 @@ interface Fixture {
   readonly ledger: Ledger;
 }
 
-function nodesOf({ container }: DockerShell): TestContainer[] {
-  return ["pg1", "pg2", "pg3"].map(container);
-}
-
-/** Waits until all nodes are ready, and returns the primary's service name. */
-async function untilNodesServe(shell: DockerShell): Promise<string> {
-  const nodes = nodesOf(shell);
-  const primary = await untilContainersServe(nodes);
-  return `pg${nodes.indexOf(primary) + 1}`;
-}
-
-/** Writes random secrets into .env. */
-async function writeSecrets(shell: DockerShell, port: number): Promise<Login> {
-  await shell.run(docBlock("docs/start/docker.md#secrets"));
-  return { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
-}
-
-/** Asserts that `output` has a sign-in link to the web UI on the published port, which grants `permission`. */
-async function assertSignInLink(output: string, expected: { uiPort: number; permission: string }): Promise<void> {
-  const { uiPort, permission } = expected;
-  const callApi = async (method: string, path: string, bearer?: string): Promise<Record<string, string>> => {
-    const headers = { authorization: `Bearer ${bearer}` };
-    const response = await fetch(`http://127.0.0.1:${uiPort}/v1/${path}`, { method, headers });
-    return await response.json();
-  };
-
-  const link = /(?<url>http\S*)#link=(?<secret>\S*)/.exec(output)?.groups;
-  assertEquals(link?.url, `http://localhost:${uiPort}/ui`);
-
-  const { token } = await callApi("POST", "ui/session", link?.secret);
-  await until(async () => {
-    const overview = await callApi("GET", "overview", token);
-    return overview.permission === permission || null;
-  }, { what: `the token can ${permission}` });
-}
-
-/** Runs a query with psql in pg2, which verifies the certificate of `host` against the project's file ca.crt. */
-function queryWithVerifiedTls(shell: DockerShell, host: string, sql: string): Promise<string> {
-  const dsn = `host=${host} port=7432 sslmode=verify-full sslrootcert=/tmp/ca.crt`;
-  const psql = `PGPASSWORD=$POSTGRES_PASSWORD psql "${dsn}" -Atc "${sql}"`;
-  return shell.run(`docker compose exec -T pg2 sh -c 'cat > /tmp/ca.crt; ${psql}' < ca.crt`);
-}
-
-/** Waits until there is a base backup, and the WAL archive includes everything up to now. */
-async function untilBackedUp(shell: DockerShell): Promise<void> {
-  const nowMs = Date.now();
-  await untilInContainers(nodesOf(shell), "the archive has the present", async () => {
-    const listed = await shell.run("docker compose exec pg1 pgraft ctl backup list --json");
-    const { archive, jobs }: BackupsJson = JSON.parse(listed);
-    return jobs.some(({ state }) => state === "done") && (archive?.archived_at_ms ?? 0) > nowMs || null;
-  });
-}
-
 async function testAccess(t: Deno.TestContext, { shell }: Fixture, uiPort: number): Promise<void> {
   await t.step("the first start logs a read-only sign-in link for the web UI", async () => {
     const log = await shell.run("docker compose logs pg1 2>&1");
@@ -129,6 +76,7 @@ async function testOutages(t: Deno.TestContext, { shell, login, ledger }: Fixtur
     await ledger.untilAcknowledged(SOME_ROWS);
     const primary = await untilNodesServe(shell);
 
+    // This is `docker compose kill`.
     await shell.run(docBlock("docs/start/docker.md#kill", { pg1: primary }));
 
     await assertNoRowLost(ledger, login);
@@ -150,6 +98,7 @@ async function testOutages(t: Deno.TestContext, { shell, login, ledger }: Fixtur
     await shell.run(docBlock("docs/start/docker.md#update"));
     await untilNodesServe(shell);
 
+    // A session that had been reopened would have lost this setting.
     assertEquals(await session.value("show app.tenant"), "a");
     // The last row may still be in flight.
     const failedRows = ledger.rows().slice(rowsBefore, -1).filter(({ outcome }) => outcome !== "acknowledged");
@@ -201,6 +150,7 @@ containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS,
   await untilNodesServe(shell);
 
   await t.step("the guide's first commands list the nodes and create a table", async () => {
+    // This runs `pgraft ctl status`, and then creates a table with psql.
     const output = await shell.run(docBlock("docs/start/docker.md#look"));
 
     assertMatch(output, /pg3[^]*CREATE TABLE/);
@@ -219,6 +169,7 @@ containerTest("compose.yaml runs a cluster behind one address", DOCKER_PROGRAMS,
     const listed = await shell.run(docBlock("docs/start/docker.md#monitoring", { "up -d": "config --services" }));
 
     const services = listed.split("\n").toSorted();
+    // All but grafana and prometheus are listed without the profile too.
     assertEquals(services, ["grafana", "pg1", "pg2", "pg3", "prometheus", "router", "router-files", "upgrade"]);
   });
 });
@@ -253,5 +204,58 @@ for (const engine of ["docker", "podman"] as const) {
     await shell.run("docker compose kill pg1");
 
     await assertNoRowLost(ledger, login);
+  });
+}
+
+function nodesOf({ container }: DockerShell): TestContainer[] {
+  return ["pg1", "pg2", "pg3"].map(container);
+}
+
+/** Waits until all nodes are ready, and returns the primary's service name. */
+async function untilNodesServe(shell: DockerShell): Promise<string> {
+  const nodes = nodesOf(shell);
+  const primary = await untilContainersServe(nodes);
+  return `pg${nodes.indexOf(primary) + 1}`;
+}
+
+/** Writes random secrets into .env. */
+async function writeSecrets(shell: DockerShell, port: number): Promise<Login> {
+  await shell.run(docBlock("docs/start/docker.md#secrets"));
+  return { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
+}
+
+/** Asserts that `output` has a sign-in link to the web UI on the published port, which grants `permission`. */
+async function assertSignInLink(output: string, expected: { uiPort: number; permission: string }): Promise<void> {
+  const { uiPort, permission } = expected;
+  const callApi = async (method: string, path: string, bearer?: string): Promise<Record<string, string>> => {
+    const headers = { authorization: `Bearer ${bearer}` };
+    const response = await fetch(`http://127.0.0.1:${uiPort}/v1/${path}`, { method, headers });
+    return await response.json();
+  };
+
+  const link = /(?<url>http\S*)#link=(?<secret>\S*)/.exec(output)?.groups;
+  assertEquals(link?.url, `http://localhost:${uiPort}/ui`);
+
+  const { token } = await callApi("POST", "ui/session", link?.secret);
+  await until(async () => {
+    const overview = await callApi("GET", "overview", token);
+    return overview.permission === permission || null;
+  }, { what: `the token can ${permission}` });
+}
+
+/** Runs a query with psql in pg2, which verifies the certificate of `host` against the project's file ca.crt. */
+function queryWithVerifiedTls(shell: DockerShell, host: string, sql: string): Promise<string> {
+  const dsn = `host=${host} port=7432 sslmode=verify-full sslrootcert=/tmp/ca.crt`;
+  const psql = `PGPASSWORD=$POSTGRES_PASSWORD psql "${dsn}" -Atc "${sql}"`;
+  return shell.run(`docker compose exec -T pg2 sh -c 'cat > /tmp/ca.crt; ${psql}' < ca.crt`);
+}
+
+/** Waits until there is a base backup, and the WAL archive includes everything up to now. */
+async function untilBackedUp(shell: DockerShell): Promise<void> {
+  const nowMs = Date.now();
+  await untilInContainers(nodesOf(shell), "the archive has the present", async () => {
+    const listed = await shell.run("docker compose exec pg1 pgraft ctl backup list --json");
+    const { archive, jobs }: BackupsJson = JSON.parse(listed);
+    return jobs.some(({ state }) => state === "done") && (archive?.archived_at_ms ?? 0) > nowMs || null;
   });
 }

@@ -21,60 +21,13 @@ type Machines = readonly [TestContainer, ...TestContainer[]];
 const TIMEOUT_MS = 180_000;
 const PID_FILE = "/var/lib/pgraft/pg/postmaster.pid";
 
-/** Returns a systemd property of the pgraft unit. */
-function property(machine: TestContainer, name: string): Promise<string> {
-  return sh(machine, `systemctl show pgraft --value -p ${name}`);
-}
-
-function query(machine: TestContainer, sql: string, database = "postgres"): Promise<string> {
-  return machine.exec(..."sudo -u postgres psql -h /var/lib/pgraft/run -Atc".split(" "), sql, database);
-}
-
-/** Waits until systemd shows one primary that accepts connections and streaming standbys, and returns the primary. */
-function untilSettled(machines: readonly TestContainer[]): Promise<TestContainer> {
-  return until(async () => {
-    const texts = await Promise.all(machines.map((machine) => property(machine, "StatusText")));
-    const standbys = texts.filter((text) => text.startsWith("Standby, streaming"));
-    const primary = machines[texts.findIndex((text) => text.startsWith("Primary, accepting connections"))];
-    assert(primary && standbys.length === machines.length - 1, texts.join(" | "));
-    return primary;
-  }, { what: "systemd shows each node's role", timeoutMs: TIMEOUT_MS });
-}
-
-/**
- * Returns a standby, for steps that watch PostgreSQL's process. A busy machine may cause a failover, which would
- * restart the primary's PostgreSQL. The unit treats all roles alike.
- */
-async function settledStandby(machines: Machines): Promise<TestContainer> {
-  const primary = await untilSettled(machines);
-  const standby = machines.find((machine) => machine !== primary);
-  assert(standby);
-  return standby;
-}
-
-/** Waits until a systemd property of the pgraft unit no longer has the value `from`. */
-async function untilChanged(machine: TestContainer, name: string, from: string): Promise<void> {
-  await until(async () => await property(machine, name) !== from || null, {
-    what: `${name} changes`,
-    timeoutMs: TIMEOUT_MS,
-  });
-}
-
-function postmasterPid(machine: TestContainer): Promise<string> {
-  return sh(machine, `head -1 ${PID_FILE}`);
-}
-
-async function assertDataIsKept(machines: readonly TestContainer[]): Promise<void> {
-  const primary = await untilSettled(machines);
-  assertEquals(await query(primary, "table hello"), "world");
-}
-
 /** Prepares the machine of which the three are copies. Only this one can reach Debian's packages. */
 async function testInstallation(t: Deno.TestContext, machine: TestContainer): Promise<void> {
   await t.step("Debian has the tools that the guide needs for a build", async () => {
     // The installation of git and npm is only simulated, because the package must work without them.
     const output = await sh(machine, docBlock("docs/start/quick-start.md#build-tools", { "-y": "--simulate" }));
 
+    // apt-get prints such a line for each package that it would install.
     assertMatch(output, /^Inst npm /m);
   });
 
@@ -205,17 +158,20 @@ async function deniesPrivileges(machines: Machines): Promise<void> {
 
   const processStatus = await query(machine, "select pg_read_file('/proc/self/status')");
 
+  // The process cannot gain privileges through exec, and its bounding set of capabilities is empty.
   assertMatch(processStatus, /^NoNewPrivs:\s1$/m);
   assertMatch(processStatus, /^CapBnd:\s0+$/m);
 }
 
 async function confinesWrites(machines: Machines): Promise<void> {
   const machine = await settledStandby(machines);
+  // These folders belong to postgres, so only the sandbox can keep it out.
   await sh(machine, "install -d -o postgres /etc/own /home/own");
   const writeFile = (path: string): Promise<string> => query(machine, `copy (select 1) to '${path}'`);
 
   await assertRejects(() => writeFile("/etc/own/x"), Error, "Read-only");
   await assertRejects(() => writeFile("/home/own/x"), Error, "Permission denied");
+  // The same statement works where the sandbox allows it.
   await writeFile("/tmp/x");
 }
 
@@ -272,6 +228,7 @@ async function survivesFullStop(machines: Machines): Promise<void> {
 async function reloads([machine]: Machines): Promise<void> {
   await sh(machine, "printf '[log]\\nlevel = debug\\n' >>/etc/pgraft/pgraft.conf; systemctl reload pgraft");
 
+  // The node logs the name of the setting that has changed.
   await until(() => sh(machine, "journalctl -u pgraft | grep -F log.level"), { what: "the node reads its file again" });
 }
 
@@ -341,3 +298,51 @@ containerTest("the Debian package runs a cluster under systemd", ["dpkg-deb"], a
     throw new Error(logs.join("\n\n"));
   }
 });
+
+/** Returns a systemd property of the pgraft unit. */
+function property(machine: TestContainer, name: string): Promise<string> {
+  return sh(machine, `systemctl show pgraft --value -p ${name}`);
+}
+
+function query(machine: TestContainer, sql: string, database = "postgres"): Promise<string> {
+  return machine.exec(..."sudo -u postgres psql -h /var/lib/pgraft/run -Atc".split(" "), sql, database);
+}
+
+/** Waits until systemd shows one primary that accepts connections and streaming standbys, and returns the primary. */
+function untilSettled(machines: readonly TestContainer[]): Promise<TestContainer> {
+  return until(async () => {
+    const texts = await Promise.all(machines.map((machine) => property(machine, "StatusText")));
+    const standbys = texts.filter((text) => text.startsWith("Standby, streaming"));
+    const primary = machines[texts.findIndex((text) => text.startsWith("Primary, accepting connections"))];
+    assert(primary && standbys.length === machines.length - 1, texts.join(" | "));
+    return primary;
+  }, { what: "systemd shows each node's role", timeoutMs: TIMEOUT_MS });
+}
+
+/**
+ * Returns a standby, for steps that watch PostgreSQL's process. A busy machine may cause a failover, which would
+ * restart the primary's PostgreSQL. The unit treats all roles alike.
+ */
+async function settledStandby(machines: Machines): Promise<TestContainer> {
+  const primary = await untilSettled(machines);
+  const standby = machines.find((machine) => machine !== primary);
+  assert(standby);
+  return standby;
+}
+
+/** Waits until a systemd property of the pgraft unit no longer has the value `from`. */
+async function untilChanged(machine: TestContainer, name: string, from: string): Promise<void> {
+  await until(async () => await property(machine, name) !== from || null, {
+    what: `${name} changes`,
+    timeoutMs: TIMEOUT_MS,
+  });
+}
+
+function postmasterPid(machine: TestContainer): Promise<string> {
+  return sh(machine, `head -1 ${PID_FILE}`);
+}
+
+async function assertDataIsKept(machines: readonly TestContainer[]): Promise<void> {
+  const primary = await untilSettled(machines);
+  assertEquals(await query(primary, "table hello"), "world");
+}

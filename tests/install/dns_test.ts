@@ -65,6 +65,64 @@ class NameServer implements AsyncDisposable {
   }
 }
 
+for (const [outage, startBrokenNameServer] of Object.entries(OUTAGES)) {
+  Deno.test(needing(`a cluster keeps working while DNS ${outage}`, "unshare"), async (t) => {
+    await using cleanup = new AsyncDisposableStack();
+    const command = await pgraftWithOwnResolver(cleanup);
+    const dns = cleanup.use(new NameServer());
+    await dns.resolveAllNamesTo(FIRST_ADDRESS);
+
+    const options = { command, hostNameOf, advertise: withHostName, flags: LONG_TIMEOUT_FLAGS };
+    await withPgCluster(options, async (cluster) => {
+      const { primary: oldPrimary, epoch } = await cluster.settled();
+      await oldPrimary.query("create table samples (id int); grant insert on samples to public");
+      const [routerPort = 0] = allocatePorts(1);
+      await using _router = await startRouter(cluster, command, routerPort);
+      await untilEachRouterWrites(cluster, routerPort);
+      await dns.become(startBrokenNameServer);
+
+      await step(t, "the cluster fails over", async () => {
+        await crashWithUnreplicatedWal(cluster);
+
+        // This waits for a primary in a later epoch.
+        await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
+      });
+
+      await step(t, "the old primary is rewound", async () => {
+        // It crashed with WAL that no standby had received.
+        await untilLogged(oldPrimary, AGENT.rewound);
+        await cluster.settled();
+      });
+
+      await step(t, "the Raft leadership can be transferred", async () => {
+        await cluster.transferLeadership(cluster.node(2).agent);
+      });
+
+      await step(t, "a standby is cloned again", async () => {
+        await runCtl(cluster, `node reinit ${oldPrimary.id} --yes --timeout 3min`);
+
+        await untilLogged(oldPrimary, AGENT.cloned);
+      });
+
+      await step(t, "every router finds the new primary", () => untilEachRouterWrites(cluster, routerPort));
+
+      await step(t, "there is no second failover", async () => {
+        // The one failover is that of the first step.
+        assertEquals((await cluster.settled()).epoch, epoch + 1);
+      });
+
+      await step(t, "when DNS returns with new addresses, the standbys follow without a failover", async () => {
+        forwardAllNodes(cluster, cleanup);
+
+        await dns.resolveAllNamesTo(NEW_ADDRESS);
+
+        for (const standby of await cluster.standbys()) await untilStreamingFromNewAddress(standby);
+        assertEquals((await cluster.settled()).epoch, epoch + 1);
+      });
+    });
+  });
+}
+
 /** Returns the command that runs pgraft in a mount namespace whose /etc/resolv.conf names the test's name server. */
 async function pgraftWithOwnResolver(cleanup: AsyncDisposableStack): Promise<string[]> {
   const resolvConf = cleanup.adopt(await Deno.makeTempFile(), (path) => Deno.remove(path));
@@ -149,59 +207,4 @@ async function untilStreamingFromNewAddress(standby: PgNode): Promise<void> {
     const { rows } = await standby.queryLocally("select conninfo from pg_stat_wal_receiver where status = 'streaming'");
     assertMatch(String(rows), expected);
   }, { what: "the standby streams from the new address" });
-}
-
-for (const [outage, startBrokenNameServer] of Object.entries(OUTAGES)) {
-  Deno.test(needing(`a cluster keeps working while DNS ${outage}`, "unshare"), async (t) => {
-    await using cleanup = new AsyncDisposableStack();
-    const command = await pgraftWithOwnResolver(cleanup);
-    const dns = cleanup.use(new NameServer());
-    await dns.resolveAllNamesTo(FIRST_ADDRESS);
-
-    const options = { command, hostNameOf, advertise: withHostName, flags: LONG_TIMEOUT_FLAGS };
-    await withPgCluster(options, async (cluster) => {
-      const { primary: oldPrimary, epoch } = await cluster.settled();
-      await oldPrimary.query("create table samples (id int); grant insert on samples to public");
-      const [routerPort = 0] = allocatePorts(1);
-      await using _router = await startRouter(cluster, command, routerPort);
-      await untilEachRouterWrites(cluster, routerPort);
-      await dns.become(startBrokenNameServer);
-
-      await step(t, "the cluster fails over", async () => {
-        await crashWithUnreplicatedWal(cluster);
-
-        await cluster.untilWritable(epoch, CHANGE_TIMEOUT_MS);
-      });
-
-      await step(t, "the old primary is rewound", async () => {
-        await untilLogged(oldPrimary, AGENT.rewound);
-        await cluster.settled();
-      });
-
-      await step(t, "the Raft leadership can be transferred", async () => {
-        await cluster.transferLeadership(cluster.node(2).agent);
-      });
-
-      await step(t, "a standby is cloned again", async () => {
-        await runCtl(cluster, `node reinit ${oldPrimary.id} --yes --timeout 3min`);
-
-        await untilLogged(oldPrimary, AGENT.cloned);
-      });
-
-      await step(t, "every router finds the new primary", () => untilEachRouterWrites(cluster, routerPort));
-
-      await step(t, "there is no second failover", async () => {
-        assertEquals((await cluster.settled()).epoch, epoch + 1);
-      });
-
-      await step(t, "when DNS returns with new addresses, the standbys follow without a failover", async () => {
-        forwardAllNodes(cluster, cleanup);
-
-        await dns.resolveAllNamesTo(NEW_ADDRESS);
-
-        for (const standby of await cluster.standbys()) await untilStreamingFromNewAddress(standby);
-        assertEquals((await cluster.settled()).epoch, epoch + 1);
-      });
-    });
-  });
 }

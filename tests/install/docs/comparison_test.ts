@@ -10,6 +10,7 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
+/** A killed node, a killed postmaster, a switchover, a silent node, and a kill under load. */
 const FAULT_COUNT = 5;
 /** A row for one round of pgraft. The last column counts the acknowledged writes that were lost. */
 const ROW_WITHOUT_LOSS = / pgraft +1 .* 0$/gm;

@@ -40,39 +40,9 @@ interface Cluster {
   eventually(script: string, pattern: RegExp): Promise<void>;
 }
 
-/** Starts three nodes. The third lacks the extension cube, and the library of intarray. */
-async function startCluster(shell: InitShell): Promise<Cluster> {
-  const { root, machine, serve } = shell;
-  const [one, two, three] = [machine("a"), machine("b"), machine("c")];
-  const run = (script: string, code = 0): Promise<string> =>
-    shell.run(`export PGRAFT_CONFIG=${two.config}\n${script}`, code);
-  const ctl = (args: string, code = 0): Promise<string> => run(`pgraft ctl ${args}`, code);
-  const eventually = (script: string, pattern: RegExp): Promise<void> =>
-    until(async () => assertMatch(await run(script), pattern), {
-      what: script,
-      timeoutMs: WAIT_MS,
-      longestPauseMs: 2000,
-    });
-
-  const printed = await run(`pgraft init ${one.flags} --raft-election-timeout 5s --postgresql-superuser boss`);
-  const tokens = joinTokensIn(printed);
-  const firstNode = serve(one);
-  await eventually(`pgraft ctl --config ${one.config} sql query 'select 7'`, /7/);
-
-  const binDir = await makeInstallation(join(root, "other"));
-  await run("find other -name 'cube.control' -delete -o -name _int.so -delete");
-
-  await run(`pgraft init --join ${tokens[0]} ${two.flags}`);
-  serve(two);
-  await run(`pgraft init --join ${tokens[1]} ${three.flags} --postgresql-bin-dir ${binDir}`);
-  serve(three);
-  await eventually("pgraft ctl status", / {2}streaming[^]* {2}streaming/);
-
-  return { root, one, two, firstNode, run, ctl, eventually };
-}
-
 async function testGettingStarted(t: Deno.TestContext, { run, ctl }: Cluster): Promise<void> {
   await t.step("ctl dsn names the first user, and verifies the server", async () => {
+    // `pgraft init` has created this user and this database.
     assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
   });
 
@@ -82,6 +52,7 @@ async function testGettingStarted(t: Deno.TestContext, { run, ctl }: Cluster): P
   });
 
   await t.step("a pg_hba rule that an earlier one shadows is flagged", async () => {
+    // `pgraft init` has written the rule clients1, which admits every user from any address.
     const output = await ctl("config hba add late 'hostssl shop shop all reject' 2>&1");
 
     assertMatch(output, /never applies.*--before clients1/);
@@ -147,6 +118,7 @@ async function testCtlSql(t: Deno.TestContext, { root, two, run, ctl, eventually
   await eventually(COUNT_SLEEPERS, /count +1/);
 
   await t.step("lets a statement run for longer than the idle timeout of a download", async () => {
+    // The session reaches the primary as a download between nodes, which times out after 30 s of silence.
     assertMatch(await ctl("sql query \"select pg_sleep(32), 'awake'\""), /awake/);
   });
 
@@ -161,10 +133,12 @@ async function testCtlSql(t: Deno.TestContext, { root, two, run, ctl, eventually
 
 async function testExtensions(t: Deno.TestContext, { run, ctl }: Cluster): Promise<void> {
   await t.step("an extension is refused if a node lacks one that it requires", async () => {
+    // earthdistance requires cube, which was deleted from the third node's installation.
     assertMatch(await ctl("database extension add earthdistance", FAILS), /cube .* missing on node ?\d/i);
   });
 
   await t.step("an extension is refused if a node lacks its library", async () => {
+    // Its library, _int.so, was deleted there too.
     assertMatch(await ctl("database extension add intarray", FAILS), /intarray .* missing on node ?\d/i);
   });
 
@@ -179,6 +153,7 @@ async function testExtensions(t: Deno.TestContext, { run, ctl }: Cluster): Promi
 
     const list = await run(docBlock("docs/operate/extensions.md#list"));
 
+    // pg_trgm has a version 1.x. cube is not installed, and its last column names the node that lacks it.
     assertMatch(list, /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
   });
 
@@ -357,3 +332,34 @@ Deno.test("the connection and extension examples work on a cluster created by in
   await t.step("connection strings", (t) => testConnectionStrings(t, cluster));
   await t.step("dropping users and databases", (t) => testDropping(t, cluster));
 });
+
+/** Starts three nodes. The third lacks the extension cube, and the library of intarray. */
+async function startCluster(shell: InitShell): Promise<Cluster> {
+  const { root, machine, serve } = shell;
+  const [one, two, three] = [machine("a"), machine("b"), machine("c")];
+  const run = (script: string, code = 0): Promise<string> =>
+    shell.run(`export PGRAFT_CONFIG=${two.config}\n${script}`, code);
+  const ctl = (args: string, code = 0): Promise<string> => run(`pgraft ctl ${args}`, code);
+  const eventually = (script: string, pattern: RegExp): Promise<void> =>
+    until(async () => assertMatch(await run(script), pattern), {
+      what: script,
+      timeoutMs: WAIT_MS,
+      longestPauseMs: 2000,
+    });
+
+  const printed = await run(`pgraft init ${one.flags} --raft-election-timeout 5s --postgresql-superuser boss`);
+  const tokens = joinTokensIn(printed);
+  const firstNode = serve(one);
+  await eventually(`pgraft ctl --config ${one.config} sql query 'select 7'`, /7/);
+
+  const binDir = await makeInstallation(join(root, "other"));
+  await run("find other -name 'cube.control' -delete -o -name _int.so -delete");
+
+  await run(`pgraft init --join ${tokens[0]} ${two.flags}`);
+  serve(two);
+  await run(`pgraft init --join ${tokens[1]} ${three.flags} --postgresql-bin-dir ${binDir}`);
+  serve(three);
+  await eventually("pgraft ctl status", / {2}streaming[^]* {2}streaming/);
+
+  return { root, one, two, firstNode, run, ctl, eventually };
+}
