@@ -5,6 +5,9 @@
  *
  * The steps share the source and the cluster, and run in the order of the migration.
  *
+ * Rule T40 in docs/internals/rules.md: a subscription can confirm rows to its publisher that only the primary has, and
+ * that a failover then loses.
+ *
  * @module
  */
 import { assertEquals, assertGreaterOrEqual, assertMatch, assertStringIncludes } from "@std/assert";
@@ -36,7 +39,7 @@ const SCHEMA = `
   create table visits (page text);
   create sequence invoices;
   alter sequence invoices restart with 500`;
-/** Inserts, updates and deletes one order each. */
+/** Inserts a new order, updates the previous one, and deletes an old one. */
 const WRITE = `with made as (insert into orders (amount) values (0) returning id),
     changed as (update orders set amount = amount + 1 where id = (select id - 1 from made))
   delete from orders where id = (select id - 10000 from made)`;
@@ -53,6 +56,195 @@ interface Migration {
   readonly port: number;
   /** Runs commands of the guide on a standby, and asserts their exit code, by default 0. */
   run(script: string, code?: number): Promise<string>;
+}
+
+Deno.test("docs/start/migrate.md migrates every row of a live database, across a failover", async (t) => {
+  await withPgCluster({}, async (cluster) => {
+    const port = await startSource(cluster);
+    const migration: Migration = {
+      cluster,
+      port,
+      run: (script, code = 0) => runOnStandby(cluster, port, script, code),
+    };
+    // The application writes until the cut-over.
+    const writerError = writeOrders(port);
+
+    await testInitialCopy(t, migration);
+    await testConflict(t, migration);
+    await testFailover(t, migration);
+    await testCutOver(t, migration, writerError);
+  });
+});
+
+async function testInitialCopy(t: Deno.TestContext, migration: Migration): Promise<void> {
+  const { port, run } = migration;
+  const preflightCheck = docBlock("docs/start/migrate.md#rds-check");
+
+  await step(t, "the preflight check names the table without a key", async () => {
+    // The check prints a line for each problem. Only `visits` was created without a primary key.
+    assertEquals(await run(preflightCheck), "no key: public.visits\n");
+  });
+
+  await step(t, "the preflight check passes once that table has a replica identity", async () => {
+    await onSource(port, "alter table visits replica identity full");
+
+    assertEquals(await run(preflightCheck), "");
+  });
+
+  await step(t, "the subscription copies all tables", async () => {
+    // This creates the user and the database, and copies the schema with pg_dump.
+    await run(docBlock("docs/start/migrate.md#schema"));
+
+    // This creates the publication and the subscription. The role rds_replication exists only on RDS.
+    await run(
+      docBlock("docs/start/migrate.md#subscribe", { "grant rds_replication to mover": "alter role mover replication" }),
+    );
+
+    await untilHolds("the tables are copied", async () => /^behind by .*\nHealthy/.test(await showProgress(migration)));
+  });
+
+  await step(t, "the copied tables can be analyzed", async () => {
+    await run(docBlock("docs/start/migrate.md#analyze"));
+  });
+}
+
+async function testConflict(t: Deno.TestContext, migration: Migration): Promise<void> {
+  const { cluster, port } = migration;
+  const { primary } = await cluster.untilWritable();
+
+  await step(t, "no node warns of a working subscription", async () => {
+    assertEquals(await countWarningNodes(cluster), 0);
+  });
+
+  await step(t, "every node warns when a conflicting row stops the subscription", async () => {
+    // The source's next insert also gets the key 1.
+    await rowsOf(primary, `insert into "Odd 'notes'" values (1, 'in the way')`, SHOP);
+
+    await onSource(port, `insert into "Odd 'notes'" (t) values ('first')`);
+
+    await untilHolds("all nodes warn", async () => await countWarningNodes(cluster) === cluster.nodes.length);
+    assertMatch(await showProgress(migration, FAILS), /the subscription move_in is failing/);
+  });
+
+  await step(t, "the warning ends when the conflicting row is deleted", async () => {
+    await rowsOf(primary, `delete from "Odd 'notes'"`, SHOP);
+
+    await untilHolds("the subscription has recovered", async () => await countWarningNodes(cluster) === 0);
+  });
+}
+
+/**
+ * Loses the primary at the worst moment: it has applied rows, and has sent none of them to a standby. The unsafe
+ * subscriptions prove that the moment is that bad. The comparison at the cut-over shows that the guide's lost nothing.
+ */
+async function testFailover(t: Deno.TestContext, migration: Migration): Promise<void> {
+  const { cluster, port, run } = migration;
+  const { primary, epoch } = await cluster.untilWritable();
+  // This adds `careless`, whose synchronous_commit is off, and `restarted`, whose worker a step will terminate.
+  await addUnsafeSubscriptions(migration, primary);
+  await insertIntoUnsafeTables(port, { row: 1 });
+  await untilUnsafeTablesHave(primary, { row: 1 });
+
+  await step(t, "health warns of a subscription that confirms rows before a standby has them", async () => {
+    await untilHolds("the primary's report of the subscription has reached every node", async () => {
+      const views = await readViews(cluster);
+      return views.every(({ findings }) => findings.some(({ text }) => SUBSCRIPTION_CONFIRMS_EARLY.test(text)));
+    });
+
+    assertMatch(await run("sudo pgraft ctl health", FAILS), SUBSCRIPTION_CONFIRMS_EARLY);
+  });
+
+  await step(t, "only the unsafe subscriptions confirm a row that no standby has", async () => {
+    await freezeWalSenders(primary);
+
+    const lsn = await insertIntoUnsafeTables(port, { row: 2 });
+    await untilWorkersWaitForStandby(primary);
+    await rowsOf(primary, "select pg_terminate_backend(pid) from pg_stat_subscription where subname = 'restarted'");
+
+    const listConfirming =
+      `select slot_name from pg_replication_slots where confirmed_flush_lsn >= '${lsn}' order by 1`;
+    await untilHolds(
+      "only the unsafe subscriptions have confirmed the row",
+      async () => String(await onSource(port, listConfirming)) === "careless,restarted",
+    );
+  });
+
+  await step(t, "the unsafe subscriptions lose that row in a failover", async () => {
+    await primary.kill();
+    // The epoch grows with each change of primary, so this waits for a new one.
+    const { primary: newPrimary } = await cluster.untilWritable(epoch);
+
+    await insertIntoUnsafeTables(port, { row: 3 });
+    await untilUnsafeTablesHave(newPrimary, { row: 3 });
+
+    for (const name of Object.keys(UNSAFE_SUBSCRIPTIONS)) {
+      assertEquals(await rowsOf(newPrimary, `select n from ${name} order by n`), [["1"], ["3"]], name);
+      await rowsOf(newPrimary, `drop subscription ${name}`);
+    }
+  });
+}
+
+async function testCutOver(t: Deno.TestContext, migration: Migration, writerError: Promise<string>): Promise<void> {
+  const { cluster, port, run } = migration;
+  const { primary } = await cluster.untilWritable();
+  // This compares the number and a hash of each table's rows on both sides.
+  const compareTables = docBlock("docs/start/migrate.md#compare");
+
+  await step(t, "making the source read-only ends the application's session", async () => {
+    const output = await run(docBlock("docs/start/migrate.md#rds-stop"));
+
+    assertMatch(output, /^[1-9]\d* sessions ended/);
+    // The application has been writing since the start, and this is the error that has stopped it.
+    assertMatch(await writerError, /terminating connection|closed/);
+  });
+
+  await step(t, "the guide's comparison finds the same rows on both sides", async () => {
+    // These wait for the subscription to catch up, and copy the values of the sequences.
+    await run(docBlock("docs/start/migrate.md#drain"));
+    await run(docBlock("docs/start/migrate.md#sequences"));
+
+    assertEquals(await run(compareTables), "The rows are the same\n");
+  });
+
+  await step(t, "the rows are indeed the same", async () => {
+    for (const sql of ["select id, amount, extract(epoch from at) from orders order by id", `table "Odd 'notes'"`]) {
+      assertEquals(await rowsOf(primary, sql, SHOP), await onSource(port, sql));
+    }
+  });
+
+  await step(t, "the guide's comparison names a table that differs", async () => {
+    await rowsOf(primary, `update "Odd 'notes'" set t = 'other'`, SHOP);
+
+    assertStringIncludes(await run(compareTables, FAILS), "Odd 'notes'");
+  });
+
+  await step(t, "dropping the subscription leaves no replication slot on the source", async () => {
+    await run(docBlock("docs/start/migrate.md#rds-finish"));
+
+    assertEquals(await onSource(port, "select slot_name from pg_replication_slots"), []);
+  });
+
+  await step(t, "the sequences continue where the source's stopped", async () => {
+    const firstUnusedId = Number(await onSource(port, "select max(id) + 1 from orders"));
+    const insert = "insert into orders (amount) values (0) returning id, nextval('invoices')";
+
+    const [inserted = []] = await rowsOf(primary, insert, { ...SHOP, role: "shop" });
+
+    const [id, invoice] = inserted;
+    assertGreaterOrEqual(Number(id), firstUnusedId);
+    // The schema has restarted this sequence at 500, and nothing has used it since.
+    assertEquals(invoice, "500");
+  });
+
+  await step(t, "the source stays read-only", async () => {
+    assertMatch(await writeOrders(port), /read-only/);
+  });
+
+  await step(t, "the guide's rollback makes the source writable again", async () => {
+    await run(docBlock("docs/start/migrate.md#back"));
+
+    await onSource(port, WRITE);
+  });
 }
 
 /** Returns the source's port. The cluster's disposal ends the server, because it is in the cluster's directory. */
@@ -156,187 +348,3 @@ async function untilWorkersWaitForStandby(primary: PgNode): Promise<void> {
 function showProgress({ run }: Migration, code?: number): Promise<string> {
   return run(docBlock("docs/start/migrate.md#progress"), code);
 }
-
-async function testInitialCopy(t: Deno.TestContext, migration: Migration): Promise<void> {
-  const { port, run } = migration;
-  const preflightCheck = docBlock("docs/start/migrate.md#rds-check");
-
-  await step(t, "the preflight check names the table without a key", async () => {
-    assertEquals(await run(preflightCheck), "no key: public.visits\n");
-  });
-
-  await step(t, "the preflight check passes once that table has a replica identity", async () => {
-    await onSource(port, "alter table visits replica identity full");
-
-    assertEquals(await run(preflightCheck), "");
-  });
-
-  await step(t, "the subscription copies all tables", async () => {
-    // This creates the user and the database, and copies the schema with pg_dump.
-    await run(docBlock("docs/start/migrate.md#schema"));
-
-    // This creates the publication and the subscription. The role rds_replication exists only on RDS.
-    await run(
-      docBlock("docs/start/migrate.md#subscribe", { "grant rds_replication to mover": "alter role mover replication" }),
-    );
-
-    await untilHolds("the tables are copied", async () => /^behind by .*\nHealthy/.test(await showProgress(migration)));
-  });
-
-  await step(t, "the copied tables can be analyzed", async () => {
-    await run(docBlock("docs/start/migrate.md#analyze"));
-  });
-}
-
-async function testConflict(t: Deno.TestContext, migration: Migration): Promise<void> {
-  const { cluster, port } = migration;
-  const { primary } = await cluster.untilWritable();
-
-  await step(t, "no node warns of a working subscription", async () => {
-    assertEquals(await countWarningNodes(cluster), 0);
-  });
-
-  await step(t, "every node warns when a conflicting row stops the subscription", async () => {
-    // The source's next insert also gets the key 1.
-    await rowsOf(primary, `insert into "Odd 'notes'" values (1, 'in the way')`, SHOP);
-
-    await onSource(port, `insert into "Odd 'notes'" (t) values ('first')`);
-
-    await untilHolds("all nodes warn", async () => await countWarningNodes(cluster) === cluster.nodes.length);
-    assertMatch(await showProgress(migration, FAILS), /the subscription move_in is failing/);
-  });
-
-  await step(t, "the warning ends when the conflicting row is deleted", async () => {
-    await rowsOf(primary, `delete from "Odd 'notes'"`, SHOP);
-
-    await untilHolds("the subscription has recovered", async () => await countWarningNodes(cluster) === 0);
-  });
-}
-
-/**
- * Loses the primary at the worst moment: it has applied rows, and has sent none of them to a standby. The unsafe
- * subscriptions prove that the moment is that bad. The comparison at the cut-over shows that the guide's lost nothing.
- */
-async function testFailover(t: Deno.TestContext, migration: Migration): Promise<void> {
-  const { cluster, port, run } = migration;
-  const { primary, epoch } = await cluster.untilWritable();
-  await addUnsafeSubscriptions(migration, primary);
-  await insertIntoUnsafeTables(port, { row: 1 });
-  await untilUnsafeTablesHave(primary, { row: 1 });
-
-  await step(t, "health warns of a subscription that confirms rows before a standby has them", async () => {
-    await untilHolds("the primary's report of the subscription has reached every node", async () => {
-      const views = await readViews(cluster);
-      return views.every(({ findings }) => findings.some(({ text }) => SUBSCRIPTION_CONFIRMS_EARLY.test(text)));
-    });
-
-    assertMatch(await run("sudo pgraft ctl health", FAILS), SUBSCRIPTION_CONFIRMS_EARLY);
-  });
-
-  await step(t, "only the unsafe subscriptions confirm a row that no standby has", async () => {
-    await freezeWalSenders(primary);
-
-    const lsn = await insertIntoUnsafeTables(port, { row: 2 });
-    await untilWorkersWaitForStandby(primary);
-    await rowsOf(primary, "select pg_terminate_backend(pid) from pg_stat_subscription where subname = 'restarted'");
-
-    const listConfirming =
-      `select slot_name from pg_replication_slots where confirmed_flush_lsn >= '${lsn}' order by 1`;
-    await untilHolds(
-      "only the unsafe subscriptions have confirmed the row",
-      async () => String(await onSource(port, listConfirming)) === "careless,restarted",
-    );
-  });
-
-  await step(t, "the unsafe subscriptions lose that row in a failover", async () => {
-    await primary.kill();
-    const { primary: newPrimary } = await cluster.untilWritable(epoch);
-
-    await insertIntoUnsafeTables(port, { row: 3 });
-    await untilUnsafeTablesHave(newPrimary, { row: 3 });
-
-    for (const name of Object.keys(UNSAFE_SUBSCRIPTIONS)) {
-      assertEquals(await rowsOf(newPrimary, `select n from ${name} order by n`), [["1"], ["3"]], name);
-      await rowsOf(newPrimary, `drop subscription ${name}`);
-    }
-  });
-}
-
-async function testCutOver(t: Deno.TestContext, migration: Migration, writerError: Promise<string>): Promise<void> {
-  const { cluster, port, run } = migration;
-  const { primary } = await cluster.untilWritable();
-  // This compares the number and a hash of each table's rows on both sides.
-  const compareTables = docBlock("docs/start/migrate.md#compare");
-
-  await step(t, "making the source read-only ends the application's session", async () => {
-    const output = await run(docBlock("docs/start/migrate.md#rds-stop"));
-
-    assertMatch(output, /^[1-9]\d* sessions ended/);
-    assertMatch(await writerError, /terminating connection|closed/);
-  });
-
-  await step(t, "the guide's comparison finds the same rows on both sides", async () => {
-    // These wait for the subscription to catch up, and copy the values of the sequences.
-    await run(docBlock("docs/start/migrate.md#drain"));
-    await run(docBlock("docs/start/migrate.md#sequences"));
-
-    assertEquals(await run(compareTables), "The rows are the same\n");
-  });
-
-  await step(t, "the rows are indeed the same", async () => {
-    for (const sql of ["select id, amount, extract(epoch from at) from orders order by id", `table "Odd 'notes'"`]) {
-      assertEquals(await rowsOf(primary, sql, SHOP), await onSource(port, sql));
-    }
-  });
-
-  await step(t, "the guide's comparison names a table that differs", async () => {
-    await rowsOf(primary, `update "Odd 'notes'" set t = 'other'`, SHOP);
-
-    assertStringIncludes(await run(compareTables, FAILS), "Odd 'notes'");
-  });
-
-  await step(t, "dropping the subscription leaves no replication slot on the source", async () => {
-    await run(docBlock("docs/start/migrate.md#rds-finish"));
-
-    assertEquals(await onSource(port, "select slot_name from pg_replication_slots"), []);
-  });
-
-  await step(t, "the sequences continue where the source's stopped", async () => {
-    const firstUnusedId = Number(await onSource(port, "select max(id) + 1 from orders"));
-    const insert = "insert into orders (amount) values (0) returning id, nextval('invoices')";
-
-    const [inserted = []] = await rowsOf(primary, insert, { ...SHOP, role: "shop" });
-
-    const [id, invoice] = inserted;
-    assertGreaterOrEqual(Number(id), firstUnusedId);
-    assertEquals(invoice, "500");
-  });
-
-  await step(t, "the source stays read-only", async () => {
-    assertMatch(await writeOrders(port), /read-only/);
-  });
-
-  await step(t, "the guide's rollback makes the source writable again", async () => {
-    await run(docBlock("docs/start/migrate.md#back"));
-
-    await onSource(port, WRITE);
-  });
-}
-
-Deno.test("docs/start/migrate.md migrates every row of a live database, across a failover (T40)", async (t) => {
-  await withPgCluster({}, async (cluster) => {
-    const port = await startSource(cluster);
-    const migration: Migration = {
-      cluster,
-      port,
-      run: (script, code = 0) => runOnStandby(cluster, port, script, code),
-    };
-    // The application writes until the cut-over.
-    const writerError = writeOrders(port);
-
-    await testInitialCopy(t, migration);
-    await testConflict(t, migration);
-    await testFailover(t, migration);
-    await testCutOver(t, migration, writerError);
-  });
-});

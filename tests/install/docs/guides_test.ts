@@ -23,21 +23,26 @@ const SET_LOGIN = FIRST_WRITE.replace(/^psql .*/m, "");
 /** Succeeds if the cluster is healthy, and can do without a node. */
 const HEALTHY = "pgraft ctl health; pgraft ctl restart --check node1";
 
-/** Runs `pgraft init` on the first machine, and `pgraft init --join` with its tokens on the others. */
-async function setUp({ add }: DocNetwork): Promise<Machines> {
-  const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
-  const [one, ...others] = machines;
+Deno.test(
+  `the guides work on a cluster created by init (${MACHINES_NEED})`,
+  { ignore: !canMakeNetworks() },
+  async (t) => {
+    await withMachines(async (network) => {
+      const machines = await setUp(network);
+      const [one] = machines;
 
-  const output = await one.run(docBlock("docs/start/quick-start.md#first"));
-  const tokens = output.match(/pgraft_join_\S+/g) ?? [];
-  await one.retry("curl -fsk https://127.0.0.1:8008/readyz");
-
-  for (const [index, machine] of others.entries()) {
-    await machine.run(docBlock("docs/start/quick-start.md#join", { TOKEN: tokens[index] ?? "" }));
-  }
-  await one.retry(`${HEALTHY}; test $(pgraft ctl replication status | grep -c streaming) = 2`);
-  return machines;
-}
+      await testQuickStart(t, machines);
+      await testSqlExamples(t, machines);
+      // These steps are in guides.ts, because the Docker tests share them. Their nodes have another name prefix.
+      await step(
+        t,
+        "the guides' ctl commands work on a node",
+        (t) => followGuides(t, { prefix: "node", run: one.run }),
+      );
+      await testAccess(t, machines);
+    });
+  },
+);
 
 async function testQuickStart(t: Deno.TestContext, [one, two]: Machines): Promise<void> {
   await step(t, "ctl status shows a streaming standby", async () => {
@@ -63,6 +68,7 @@ async function testQuickStart(t: Deno.TestContext, [one, two]: Machines): Promis
     // This reads the table, and runs `ctl history`.
     const output = await one.run(SET_LOGIN + docBlock("docs/start/quick-start.md#after"));
 
+    // "world" is the row of the first write, and DOWNTIME is a column of the history.
     assertMatch(output, /world[^]*DOWNTIME/);
     await one.retry(HEALTHY);
   });
@@ -114,23 +120,18 @@ async function testAccess(t: Deno.TestContext, [one]: Machines): Promise<void> {
   });
 }
 
-Deno.test(
-  `the guides work on a cluster created by init (${MACHINES_NEED})`,
-  { ignore: !canMakeNetworks() },
-  async (t) => {
-    await withMachines(async (network) => {
-      const machines = await setUp(network);
-      const [one] = machines;
+/** Runs `pgraft init` on the first machine, and `pgraft init --join` with its tokens on the others. */
+async function setUp({ add }: DocNetwork): Promise<Machines> {
+  const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
+  const [one, ...others] = machines;
 
-      await testQuickStart(t, machines);
-      await testSqlExamples(t, machines);
-      // These steps are shared with the Docker tests, whose nodes have another prefix in their names.
-      await step(
-        t,
-        "the guides' ctl commands work on a node",
-        (t) => followGuides(t, { prefix: "node", run: one.run }),
-      );
-      await testAccess(t, machines);
-    });
-  },
-);
+  const output = await one.run(docBlock("docs/start/quick-start.md#first"));
+  const tokens = output.match(/pgraft_join_\S+/g) ?? [];
+  await one.retry("curl -fsk https://127.0.0.1:8008/readyz");
+
+  for (const [index, machine] of others.entries()) {
+    await machine.run(docBlock("docs/start/quick-start.md#join", { TOKEN: tokens[index] ?? "" }));
+  }
+  await one.retry(`${HEALTHY}; test $(pgraft ctl replication status | grep -c streaming) = 2`);
+  return machines;
+}

@@ -42,6 +42,7 @@ Deno.test(`the local cluster accepts a write after its primary is killed (${MACH
     "wait",
   ]);
 
+  // This is how psql reports the insert that follows the kill.
   assertMatch(output, /INSERT 0 1/);
 });
 

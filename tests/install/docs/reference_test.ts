@@ -18,9 +18,55 @@ import { routedSql, startExampleCluster } from "./example_cluster.ts";
 
 const ignore = !canMakeNetworks();
 
+/** Prints the serial number of the certificate that was issued last. */
 const READ_SERIAL = "openssl x509 -noout -serial -in node1.crt";
 
+// The steps share the first of three nodes, and run in order.
+Deno.test(`the commands of the reference pages work on three machines (${MACHINES_NEED})`, { ignore }, async (t) => {
+  await withMachines(async (network) => {
+    const [first] = await startExampleCluster(network);
+    // The examples expect the API's token in this file.
+    await first.run("install -m 600 /etc/pgraft/token admin.token");
+
+    await testClients(t, first);
+    await testConfiguration(t, first);
+    await testCertificates(t, first);
+  });
+});
+
+Deno.test("the requests in docs/reference/http-api.md are those that a real cluster accepts", async () => {
+  const documented = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
+
+  // `recordExamples()` sends the requests from which the page's examples are generated.
+  const sent = await withPgCluster({ extension: true, areServices: true }, recordExamples);
+
+  assertEquals(documented.map(maskRequest), sent.map(maskRequest));
+});
+
+Deno.test("the commands of docs/internals/simulator.md succeed", async () => {
+  // Each block runs `deno task sim` in several ways. To save time, this uses three seeds, and one of the planted bugs
+  // that the simulator must catch. A comment marks the line that would use the default of 200 seeds.
+  const fewerSeeds = { "--seeds 2000": "--seeds 3", "# 200 seeds": "--seeds 3" };
+  const script = [
+    docBlock("docs/internals/simulator.md#raft", { ...fewerSeeds, "--planted": "--planted pg_lowest_wins" }),
+    docBlock("docs/internals/simulator.md#pg", fewerSeeds),
+    docBlock("docs/internals/simulator.md#archive", fewerSeeds),
+  ].join("");
+
+  // The shell function makes `deno` the one that runs this test.
+  await using simulators = startProcess({
+    name: "simulators",
+    command: "bash",
+    args: ["-ec", `deno() { "$0" "$@"; }\n${script}`, Deno.execPath()],
+    directory: REPOSITORY_ROOT,
+  });
+  const { code } = await simulators.ended;
+
+  assertEquals(code, 0, simulators.output());
+});
+
 async function testClients(t: Deno.TestContext, { run, retry }: DocMachine): Promise<void> {
+  // `routedSql()` is a psql command that reaches the primary through the local router.
   await retry(routedSql("create database app"));
 
   await t.step("psql connects to the local socket", async () => {
@@ -99,47 +145,3 @@ async function testCertificates(t: Deno.TestContext, { run, retry }: DocMachine)
 function maskRequest({ method, path, body }: ApiExample): string {
   return `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|(?<="branch":")\w+|[\da-f]{16}|\d+/g, "N");
 }
-
-// The steps share the first of three nodes, and run in order.
-Deno.test(`the commands of the reference pages work on three machines (${MACHINES_NEED})`, { ignore }, async (t) => {
-  await withMachines(async (network) => {
-    const [first] = await startExampleCluster(network);
-    // The examples expect the API's token in this file.
-    await first.run("install -m 600 /etc/pgraft/token admin.token");
-
-    await testClients(t, first);
-    await testConfiguration(t, first);
-    await testCertificates(t, first);
-  });
-});
-
-Deno.test("the requests in docs/reference/http-api.md are those that a real cluster accepts", async () => {
-  const documented = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
-
-  // `recordExamples()` sends the requests from which the page's examples are generated.
-  const sent = await withPgCluster({ extension: true, areServices: true }, recordExamples);
-
-  assertEquals(documented.map(maskRequest), sent.map(maskRequest));
-});
-
-Deno.test("the commands of docs/internals/simulator.md succeed", async () => {
-  // Each block runs `deno task sim` in several ways. To save time, this uses three seeds, and one of the planted bugs
-  // that the simulator must catch. A comment marks the line that would use the default of 200 seeds.
-  const fewerSeeds = { "--seeds 2000": "--seeds 3", "# 200 seeds": "--seeds 3" };
-  const script = [
-    docBlock("docs/internals/simulator.md#raft", { ...fewerSeeds, "--planted": "--planted pg_lowest_wins" }),
-    docBlock("docs/internals/simulator.md#pg", fewerSeeds),
-    docBlock("docs/internals/simulator.md#archive", fewerSeeds),
-  ].join("");
-
-  // The shell function makes `deno` the one that runs this test.
-  await using simulators = startProcess({
-    name: "simulators",
-    command: "bash",
-    args: ["-ec", `deno() { "$0" "$@"; }\n${script}`, Deno.execPath()],
-    directory: REPOSITORY_ROOT,
-  });
-  const { code } = await simulators.ended;
-
-  assertEquals(code, 0, simulators.output());
-});

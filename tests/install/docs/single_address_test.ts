@@ -16,6 +16,7 @@ import { canMakeNetworks, until } from "../../kits/nodes/mod.ts";
 import { needing } from "../../kits/programs.ts";
 import { step } from "../../kits/steps.ts";
 
+/** The virtual address in the guide's keepalived configuration. The node that has it is called the holder. */
 const SHARED_ADDRESS = "10.0.0.100";
 
 /** Drops a node's Raft traffic. Clients and keepalived still reach it. */
@@ -29,6 +30,99 @@ interface Fixture {
   readonly nodes: readonly [DocMachine, DocMachine, DocMachine];
   /** A machine without a node, whose scripts have the first user's password. */
   readonly client: DocMachine;
+}
+
+const { name, ignore } = needing(`clients reach the primary at one address (${MACHINES_NEED})`, "keepalived");
+
+Deno.test(name, { ignore: ignore || !canMakeNetworks() }, async (t) => {
+  await withMachines(async (network) => {
+    const fixture = await setUp(network);
+
+    await testKeepalived(t, fixture);
+    await testStandaloneRouter(t, fixture);
+  });
+});
+
+async function testKeepalived(t: Deno.TestContext, { nodes, client }: Fixture): Promise<void> {
+  const untilSharedAddressWrites = (): Promise<string> =>
+    client.retry(sqlAt(SHARED_ADDRESS, "insert into t default values"));
+  const untilAddressLeaves = (holder: DocMachine): Promise<DocMachine> =>
+    untilHolder(nodes.filter((node) => node !== holder));
+
+  // This configuration gives up the address when the local router's health check fails.
+  const config = docBlock("docs/operate/router.md#keepalived");
+  for (const node of nodes) {
+    await node.run(`cat > /etc/keepalived/keepalived.conf <<'EOF'\n${config}EOF\nkeepalived --vrrp`);
+  }
+  let holder = await untilHolder(nodes);
+
+  await step(t, "the shared address accepts writes", async () => {
+    await untilSharedAddressWrites();
+  });
+
+  await step(t, "the shared address stays on its node through a switchover", async () => {
+    await holder.retry("pgraft ctl switchover --yes");
+
+    await untilSharedAddressWrites();
+    assertEquals(await untilHolder(nodes), holder);
+  });
+
+  await step(t, "the shared address leaves a node whose router is drained", async () => {
+    const drained = holder;
+
+    await drained.run("pgraft ctl node router drain");
+
+    holder = await untilAddressLeaves(drained);
+    await untilSharedAddressWrites();
+    await drained.run("pgraft ctl node router resume");
+  });
+
+  await step(t, "the shared address leaves a node that is cut off from Raft", async () => {
+    await holder.run(CUT_RAFT);
+
+    await untilAddressLeaves(holder);
+    await untilSharedAddressWrites();
+    await holder.run(REPAIR_RAFT);
+  });
+}
+
+async function testStandaloneRouter(t: Deno.TestContext, { network, nodes, client }: Fixture): Promise<void> {
+  const [first] = nodes;
+
+  await step(t, "a standalone router accepts sessions", async () => {
+    // This writes a token that may only route to the file router.token.
+    await first.retry(docBlock("docs/operate/router.md#route-token"));
+    await client.run(`umask 077; echo '${await first.run("cat router.token")}' > router.token
+    echo '${await first.run("cat /etc/pgraft/ca.crt")}' > ca.crt`);
+
+    // This is `pgraft router`, with the addresses of nodes 1 and 2.
+    await client.run(`setsid ${docBlock("docs/operate/router.md#alone").trim()} >> /run/pgraft.log 2>&1 &`);
+
+    await client.retry(sqlAt("127.0.0.1", "select"));
+  });
+
+  const queryInSession = await openSession(client);
+
+  await step(t, "a session through it can set a parameter", async () => {
+    // set_config() returns the new value. With `false`, it lasts for the whole session.
+    assertEquals(await queryInSession("select set_config('app.tenant', 'b', false)"), "b");
+  });
+
+  // The nodes 4 to 6 replace 1 to 3, so in the end none is left of those that the router was started with.
+  for (const [index, oldNode] of nodes.entries()) {
+    const oldId = index + 1;
+    const newId = oldId + nodes.length;
+    await step(t, `that session moves to node ${newId} with its parameter when node ${oldId} is replaced`, async () => {
+      const newNode = await joinNode(network, `10.0.0.${newId}`, { via: oldNode });
+
+      await newNode.retry(`pgraft ctl switchover --yes ${newId}`);
+      await newNode.retry(`pgraft ctl node remove ${oldId} --yes`);
+      await oldNode.run("systemctl disable --now pgraft");
+
+      assertEquals(await queryInSession("select current_setting('app.tenant')"), "b");
+      assertEquals(await queryInSession("select inet_server_addr()"), `10.0.0.${newId}`);
+    });
+  }
 }
 
 /** Returns the command that runs a statement through a router, as the first user. */
@@ -77,49 +171,6 @@ function untilHolder(nodes: readonly DocMachine[]): Promise<DocMachine> {
   }, { what: "one node has the address", timeoutMs: 60_000 });
 }
 
-async function testKeepalived(t: Deno.TestContext, { nodes, client }: Fixture): Promise<void> {
-  const untilSharedAddressWrites = (): Promise<string> =>
-    client.retry(sqlAt(SHARED_ADDRESS, "insert into t default values"));
-  const untilAddressLeaves = (holder: DocMachine): Promise<DocMachine> =>
-    untilHolder(nodes.filter((node) => node !== holder));
-
-  // This configuration gives up the address when the local router's health check fails.
-  const config = docBlock("docs/operate/router.md#keepalived");
-  for (const node of nodes) {
-    await node.run(`cat > /etc/keepalived/keepalived.conf <<'EOF'\n${config}EOF\nkeepalived --vrrp`);
-  }
-  let holder = await untilHolder(nodes);
-
-  await step(t, "the shared address accepts writes", async () => {
-    await untilSharedAddressWrites();
-  });
-
-  await step(t, "the shared address stays on its node through a switchover", async () => {
-    await holder.retry("pgraft ctl switchover --yes");
-
-    await untilSharedAddressWrites();
-    assertEquals(await untilHolder(nodes), holder);
-  });
-
-  await step(t, "the shared address leaves a node whose router is drained", async () => {
-    const drained = holder;
-
-    await drained.run("pgraft ctl node router drain");
-
-    holder = await untilAddressLeaves(drained);
-    await untilSharedAddressWrites();
-    await drained.run("pgraft ctl node router resume");
-  });
-
-  await step(t, "the shared address leaves a node that is cut off from Raft", async () => {
-    await holder.run(CUT_RAFT);
-
-    await untilAddressLeaves(holder);
-    await untilSharedAddressWrites();
-    await holder.run(REPAIR_RAFT);
-  });
-}
-
 /**
  * Opens one psql session through the local router. Returns a function that runs a query with a one-line result in it.
  */
@@ -133,51 +184,3 @@ async function openSession(client: DocMachine): Promise<(sql: string) => Promise
     return await client.retry(`test $(wc -l < results) -ge ${resultLine}; tail -n +${resultLine} results`);
   };
 }
-
-async function testStandaloneRouter(t: Deno.TestContext, { network, nodes, client }: Fixture): Promise<void> {
-  const [first] = nodes;
-
-  await step(t, "a standalone router accepts sessions", async () => {
-    // This writes a token that may only route to the file router.token.
-    await first.retry(docBlock("docs/operate/router.md#route-token"));
-    await client.run(`umask 077; echo '${await first.run("cat router.token")}' > router.token
-    echo '${await first.run("cat /etc/pgraft/ca.crt")}' > ca.crt`);
-
-    // This is `pgraft router`, with the addresses of nodes 1 and 2.
-    await client.run(`setsid ${docBlock("docs/operate/router.md#alone").trim()} >> /run/pgraft.log 2>&1 &`);
-
-    await client.retry(sqlAt("127.0.0.1", "select"));
-  });
-
-  const queryInSession = await openSession(client);
-
-  await step(t, "a session through it can set a parameter", async () => {
-    assertEquals(await queryInSession("select set_config('app.tenant', 'b', false)"), "b");
-  });
-
-  for (const [index, oldNode] of nodes.entries()) {
-    const oldId = index + 1;
-    const newId = oldId + nodes.length;
-    await step(t, `that session moves to node ${newId} with its parameter when node ${oldId} is replaced`, async () => {
-      const newNode = await joinNode(network, `10.0.0.${newId}`, { via: oldNode });
-
-      await newNode.retry(`pgraft ctl switchover --yes ${newId}`);
-      await newNode.retry(`pgraft ctl node remove ${oldId} --yes`);
-      await oldNode.run("systemctl disable --now pgraft");
-
-      assertEquals(await queryInSession("select current_setting('app.tenant')"), "b");
-      assertEquals(await queryInSession("select inet_server_addr()"), `10.0.0.${newId}`);
-    });
-  }
-}
-
-const { name, ignore } = needing(`clients reach the primary at one address (${MACHINES_NEED})`, "keepalived");
-
-Deno.test(name, { ignore: ignore || !canMakeNetworks() }, async (t) => {
-  await withMachines(async (network) => {
-    const fixture = await setUp(network);
-
-    await testKeepalived(t, fixture);
-    await testStandaloneRouter(t, fixture);
-  });
-});
