@@ -55,106 +55,27 @@ interface Site {
   readonly clients: string[];
 }
 
-/** Reads a driver's URL or settings from the table. */
-function targetOf(name: string): string {
-  const guide = Deno.readTextFileSync(join(REPOSITORY_ROOT, "docs/operate/connect.md"));
-  return present(new RegExp(`^\\| ${name} +\\| \`(.*?)\``, "m").exec(guide)?.[1], `the row of ${name}`);
-}
+const REQUIRED_PROGRAMS = ["cc", "go", "haproxy", "java", "npm", "pgbouncer", "php", "ruby"];
+const { name, ignore } = needing(`applications connect with one URL (${MACHINES_NEED})`, ...REQUIRED_PROGRAMS);
 
-function logOf(name: string): string {
-  return `/run/home/${name.replaceAll(/\W/g, "_")}.log`;
-}
+Deno.test(name, { ignore: ignore || !canMakeNetworks() }, async (t) => {
+  await using folder = await createPackageFolder();
+  await runInSourceTree(`cp tests/install/drivers/* ${folder.path}; cd ${folder.path}${BUILD}`);
+  await withMachines(async (network) => {
+    const site = await createSite(network, folder.path);
 
-function query({ app, prelude }: Site, sql: string, url = targetOf("libpq")): Promise<string> {
-  return app.retry(`${prelude}psql ${quoteShellWord(url)} -Atc ${quoteShellWord(sql)}`);
-}
+    await testRouterInit(t, site);
+    await testDrivers(t, site);
+    await testPgBouncer(t, site);
+    await testHaproxy(t, site);
+    await testFailures(t, site);
+  });
+});
 
-async function startClient(site: Site, name: string, program: string, target: string): Promise<void> {
-  await site.app.run(`${site.prelude}setsid ${program} '${name}' ${quoteShellWord(target)} > ${logOf(name)} 2>&1 &`);
-  site.clients.push(name);
-}
-
-/** Waits until every client has written more than two further rows, and returns all errors so far. */
-async function untilAllWrite({ app, clients }: Site): Promise<string> {
-  const logs = clients.map(logOf).join(" ");
-  await app.run(`for log in ${logs}; do grep -c ^ok $log > $log.count || true; done`);
-  await app.retry(`for log in ${logs}; do
-    test $(grep -c ^ok $log) -gt $(($(cat $log.count) + 2)) || { tail -v $log; exit 1; }
-  done`);
-  return await app.run(`grep -v ^ok ${logs} || true`);
-}
-
-/** Returns each client's longest pause between two writes after the timestamp `since`, in seconds. */
-function longestPauses(site: Site, since: string): Promise<string> {
-  return query(
-    site,
-    `select client, round(max(pause), 1) from (
-      select client, extract(epoch from at - lag(at) over (partition by client order by at)) as pause
-      from writes where at > '${since}' and client <> 'idle') as pauses group by 1 order by 2`,
-  );
-}
-
-/** Runs `script` on the primary's machine, and waits until all clients write again. Returns their errors so far. */
-async function disruptPrimary(site: Site, script: string): Promise<string> {
-  await site.nodes[0].retry("pgraft ctl status | grep 'Survives the loss of one'");
-  const row = await query(site, "select inet_server_addr(), now() - interval '1s'");
-  const [primaryAddress = "", since = ""] = row.split("|");
-  const primary = present(site.nodes[NODE_ADDRESSES.indexOf(primaryAddress)], "the primary");
-
-  await primary.run(script);
-  const errors = await untilAllWrite(site);
-
-  print(`${await longestPauses(site, since)}\n${errors}`);
-  return errors;
-}
-
-/** Forms a cluster of three nodes, and adds the application's host. */
-async function createSite({ add }: DocNetwork, folder: string): Promise<Site> {
-  const nodes = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
-  const [first, ...others] = nodes;
-  const start = "systemctl enable --now pgraft";
-  const printed = await first.run(`pgraft init --yes --address 10.0.0.1 --allow 10.0.0.0/24; ${start}`);
-  const tokens = printed.match(/pgraft_join_\S+/g);
-  await Promise.all(others.map((node, index) => node.run(`pgraft init --yes --join ${tokens?.[index]}; ${start}`)));
-  await first.retry("pgraft ctl status | grep 'Survives the loss of one'");
-
-  const password = await first.run("cat /etc/pgraft/first_user.password");
-  const prelude = `export PGPASSWORD='${password}'; unset PGUSER PGCONNECT_TIMEOUT; cd ${folder}\n`;
-  return { nodes, app: await add(APP_HOST), prelude, clients: [] };
-}
-
-async function createRouterToken(node: DocMachine, name: string): Promise<string> {
-  const printed = await node.run(`pgraft ctl token router ${name} --json 2> /dev/null`);
-  return JSON.parse(printed).token;
-}
-
-/** Writes a router's configuration to /etc/router, and returns the output, which says how to start it. */
-function initRouter(app: DocMachine, token: string): Promise<string> {
-  return app.run(`echo ${token} | pgraft router init --dir /etc/router`);
-}
-
-/** Replaces the fingerprint by which a router token identifies the cluster's CA: a SHA-256 in 43 characters. */
-function withWrongFingerprint(token: string): string {
-  return token.replace(/\.[\w-]{43}@/, `.${"A".repeat(43)}@`);
-}
-
-/** Asserts that each driver's first write succeeds with the URL that `ctl dsn` prints. */
-async function assertAcceptPrintedUrl(
-  { nodes: [node], app, prelude }: Site,
-  drivers: readonly string[],
-): Promise<void> {
-  await app.run(`echo '${await node.run("cat /etc/pgraft/ca.crt")}' > /etc/pgraft/ca.crt`);
-  const dsnAs = (format: string): Promise<string> => node.run(`pgraft ctl dsn -U app --format ${format} 2> /dev/null`);
-  const [url, jdbcUrl] = await Promise.all([dsnAs("url"), dsnAs("jdbc")]);
-
-  for (const driver of drivers) {
-    const command = `${PROGRAMS[driver]} '${driver}' '${driver.startsWith("JDBC") ? jdbcUrl : url}'`;
-    const firstLine = await app.run(`${prelude}coproc { exec ${command} 2>&1; }; head -1 <&$COPROC; kill $! || true`);
-    assertEquals(firstLine, "ok", driver);
-  }
-}
-
-/** Leaves the router running on the application's host. */
+/**
+ * `pgraft router init` turns a token from the cluster into the configuration of a standalone router. These steps leave
+ * that router running on the application's host.
+ */
 async function testRouterInit(t: Deno.TestContext, { nodes: [node], app }: Site): Promise<void> {
   await step(t, "router init refuses a revoked token", async () => {
     const revoked = await createRouterToken(node, "old");
@@ -170,6 +91,7 @@ async function testRouterInit(t: Deno.TestContext, { nodes: [node], app }: Site)
   });
 
   await step(t, "router init refuses a truncated token", async () => {
+    // The length is arbitrary.
     const truncated = token.slice(0, 40);
 
     await assertRejects(() => initRouter(app, truncated), Error, "Invalid router token");
@@ -180,12 +102,13 @@ async function testRouterInit(t: Deno.TestContext, { nodes: [node], app }: Site)
   });
 
   await step(t, "router init prints the command that admits its host, if no pg_hba rule does", async () => {
-    // The first rule ends at 10.0.0.15, and the second admits only replication.
+    // Neither rule admits the host 10.0.0.50: the first ends at 10.0.0.15, and the second is only for replication.
     await node.run("pgraft ctl config set hba.clients1='hostssl all all 10.0.0.0/28 scram-sha-256'");
     await node.run("pgraft ctl config hba add barman 'hostssl replication barman all scram-sha-256'");
 
     const output = await initRouter(app, token);
 
+    // The printed command must work, and the later steps rely on its rule.
     await node.run(present(/pgraft ctl config hba add .*/.exec(output)?.[0], "the missing rule"));
   });
 
@@ -314,13 +237,7 @@ async function testHaproxy(t: Deno.TestContext, site: Site): Promise<void> {
   });
 }
 
-/** Opens 1,000 idle connections to PgBouncer. Each writes a row when /run/go appears, and /run/idle.log counts them. */
-async function startIdleClients({ app, prelude }: Site): Promise<void> {
-  await app.run(`${prelude}ulimit -n 4096
-    setsid /usr/bin/python3 idle_clients.py ${PGBOUNCER_URL} /run/go > /run/idle.log 2>&1 &`);
-  assertEquals(await app.retry("grep . /run/idle.log"), "connected");
-}
-
+/** `disruptPrimary()` fails unless every client writes again after the given command. */
 async function testFailures(t: Deno.TestContext, site: Site): Promise<void> {
   await step(t, "no client sees an error during a switchover", async () => {
     const errors = await disruptPrimary(site, "pgraft ctl switchover --yes");
@@ -328,6 +245,7 @@ async function testFailures(t: Deno.TestContext, site: Site): Promise<void> {
     assertEquals(errors, "");
   });
 
+  // These 1,000 clients each write one row once /run/go exists.
   await startIdleClients(site);
 
   await step(t, "all clients recover from a crash of the primary", async () => {
@@ -347,25 +265,115 @@ async function testFailures(t: Deno.TestContext, site: Site): Promise<void> {
   await step(t, "every acknowledged row is present", async () => {
     for (const client of site.clients) {
       const acknowledged = await site.app.run(`grep -c ^ok ${logOf(client)}`);
+      // The table may have more rows: the client is still writing, and a failure can swallow an acknowledgment.
       const hasAll = await query(site, `select count(*) >= ${acknowledged} from writes where client = '${client}'`);
       assertEquals(hasAll, "t", client);
     }
   });
 }
 
-const REQUIRED_PROGRAMS = ["cc", "go", "haproxy", "java", "npm", "pgbouncer", "php", "ruby"];
-const { name, ignore } = needing(`applications connect with one URL (${MACHINES_NEED})`, ...REQUIRED_PROGRAMS);
+/** Reads a driver's URL or settings from the table. */
+function targetOf(name: string): string {
+  const guide = Deno.readTextFileSync(join(REPOSITORY_ROOT, "docs/operate/connect.md"));
+  return present(new RegExp(`^\\| ${name} +\\| \`(.*?)\``, "m").exec(guide)?.[1], `the row of ${name}`);
+}
 
-Deno.test(name, { ignore: ignore || !canMakeNetworks() }, async (t) => {
-  await using folder = await createPackageFolder();
-  await runInSourceTree(`cp tests/install/drivers/* ${folder.path}; cd ${folder.path}${BUILD}`);
-  await withMachines(async (network) => {
-    const site = await createSite(network, folder.path);
+function logOf(name: string): string {
+  return `/run/home/${name.replaceAll(/\W/g, "_")}.log`;
+}
 
-    await testRouterInit(t, site);
-    await testDrivers(t, site);
-    await testPgBouncer(t, site);
-    await testHaproxy(t, site);
-    await testFailures(t, site);
-  });
-});
+function query({ app, prelude }: Site, sql: string, url = targetOf("libpq")): Promise<string> {
+  return app.retry(`${prelude}psql ${quoteShellWord(url)} -Atc ${quoteShellWord(sql)}`);
+}
+
+async function startClient(site: Site, name: string, program: string, target: string): Promise<void> {
+  await site.app.run(`${site.prelude}setsid ${program} '${name}' ${quoteShellWord(target)} > ${logOf(name)} 2>&1 &`);
+  site.clients.push(name);
+}
+
+/** Waits until every client has written more than two further rows, and returns all errors so far. */
+async function untilAllWrite({ app, clients }: Site): Promise<string> {
+  const logs = clients.map(logOf).join(" ");
+  await app.run(`for log in ${logs}; do grep -c ^ok $log > $log.count || true; done`);
+  await app.retry(`for log in ${logs}; do
+    test $(grep -c ^ok $log) -gt $(($(cat $log.count) + 2)) || { tail -v $log; exit 1; }
+  done`);
+  return await app.run(`grep -v ^ok ${logs} || true`);
+}
+
+/** Returns each client's longest pause between two writes after the timestamp `since`, in seconds. */
+function longestPauses(site: Site, since: string): Promise<string> {
+  return query(
+    site,
+    `select client, round(max(pause), 1) from (
+      select client, extract(epoch from at - lag(at) over (partition by client order by at)) as pause
+      from writes where at > '${since}' and client <> 'idle') as pauses group by 1 order by 2`,
+  );
+}
+
+/** Runs `script` on the primary's machine, and waits until all clients write again. Returns their errors so far. */
+async function disruptPrimary(site: Site, script: string): Promise<string> {
+  await site.nodes[0].retry("pgraft ctl status | grep 'Survives the loss of one'");
+  const row = await query(site, "select inet_server_addr(), now() - interval '1s'");
+  const [primaryAddress = "", since = ""] = row.split("|");
+  const primary = present(site.nodes[NODE_ADDRESSES.indexOf(primaryAddress)], "the primary");
+
+  await primary.run(script);
+  const errors = await untilAllWrite(site);
+
+  print(`${await longestPauses(site, since)}\n${errors}`);
+  return errors;
+}
+
+/** Forms a cluster of three nodes, and adds the application's host. */
+async function createSite({ add }: DocNetwork, folder: string): Promise<Site> {
+  const nodes = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
+  const [first, ...others] = nodes;
+  const start = "systemctl enable --now pgraft";
+  const printed = await first.run(`pgraft init --yes --address 10.0.0.1 --allow 10.0.0.0/24; ${start}`);
+  const tokens = printed.match(/pgraft_join_\S+/g);
+  await Promise.all(others.map((node, index) => node.run(`pgraft init --yes --join ${tokens?.[index]}; ${start}`)));
+  await first.retry("pgraft ctl status | grep 'Survives the loss of one'");
+
+  const password = await first.run("cat /etc/pgraft/first_user.password");
+  const prelude = `export PGPASSWORD='${password}'; unset PGUSER PGCONNECT_TIMEOUT; cd ${folder}\n`;
+  return { nodes, app: await add(APP_HOST), prelude, clients: [] };
+}
+
+async function createRouterToken(node: DocMachine, name: string): Promise<string> {
+  const printed = await node.run(`pgraft ctl token router ${name} --json 2> /dev/null`);
+  return JSON.parse(printed).token;
+}
+
+/** Writes a router's configuration to /etc/router, and returns the output, which says how to start it. */
+function initRouter(app: DocMachine, token: string): Promise<string> {
+  return app.run(`echo ${token} | pgraft router init --dir /etc/router`);
+}
+
+/** Replaces the fingerprint by which a router token identifies the cluster's CA: a SHA-256 in 43 characters. */
+function withWrongFingerprint(token: string): string {
+  return token.replace(/\.[\w-]{43}@/, `.${"A".repeat(43)}@`);
+}
+
+/** Asserts that each driver's first write succeeds with the URL that `ctl dsn` prints. */
+async function assertAcceptPrintedUrl(
+  { nodes: [node], app, prelude }: Site,
+  drivers: readonly string[],
+): Promise<void> {
+  await app.run(`echo '${await node.run("cat /etc/pgraft/ca.crt")}' > /etc/pgraft/ca.crt`);
+  const dsnAs = (format: string): Promise<string> => node.run(`pgraft ctl dsn -U app --format ${format} 2> /dev/null`);
+  const [url, jdbcUrl] = await Promise.all([dsnAs("url"), dsnAs("jdbc")]);
+
+  for (const driver of drivers) {
+    const command = `${PROGRAMS[driver]} '${driver}' '${driver.startsWith("JDBC") ? jdbcUrl : url}'`;
+    const firstLine = await app.run(`${prelude}coproc { exec ${command} 2>&1; }; head -1 <&$COPROC; kill $! || true`);
+    assertEquals(firstLine, "ok", driver);
+  }
+}
+
+/** Opens 1,000 idle connections to PgBouncer. Each writes a row when /run/go appears, and /run/idle.log counts them. */
+async function startIdleClients({ app, prelude }: Site): Promise<void> {
+  await app.run(`${prelude}ulimit -n 4096
+    setsid /usr/bin/python3 idle_clients.py ${PGBOUNCER_URL} /run/go > /run/idle.log 2>&1 &`);
+  assertEquals(await app.retry("grep . /run/idle.log"), "connected");
+}

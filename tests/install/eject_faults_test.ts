@@ -5,6 +5,9 @@
  * and runs the start command that it prints. `queryAsClient()` returns one value, as the user `app`. Every cluster has
  * an empty table `ledger`. The steps of a test share its cluster, and run in order.
  *
+ * `assertRefused()` expects a command to exit with 1 and the given error. `fingerprintOf()` is a checksum of a node's
+ * files. A cluster has three nodes by default, and `LONG_TIMEOUT_FLAGS` keep a busy machine from causing a failover.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertNotEquals, assertNotMatch, assertRejects } from "@std/assert";
@@ -40,43 +43,6 @@ const TIMELINE = "select timeline_id from pg_control_checkpoint()";
 const SLOTS = "select coalesce(string_agg(slot_name, ','), '') from pg_replication_slots";
 const SINGLE_NODE = { size: 1, flags: LONG_TIMEOUT_FLAGS };
 
-/** Checksums the names and contents of a node's files, except the Raft log, whose tail any reader may repair. */
-function fingerprintOf({ agent }: PgNode): Promise<string> {
-  return runScript(`find ${agent.directory} -name raft -prune -o -type f -print0 | sort -z | xargs -0 cksum | cksum`);
-}
-
-/** Runs one of PostgreSQL's programs as the owner of a node's data. */
-async function runProgram({ dataDir }: PgNode, name: string, args: string): Promise<string> {
-  const asOwner = Deno.uid() === 0 ? `runuser -u $(stat -c %U ${dataDir}) -- ` : "";
-  return await runScript(`${asOwner}${findProgram(name)} ${args}`);
-}
-
-/** Enables the socket in /run/postgresql. The test runner turns it off, but this machine has a /run of its own. */
-function withPublicSocket({ run, retry }: DocMachine): Pick<DocMachine, "run" | "retry"> {
-  const unset = "unset PGRAFT_POSTGRESQL_PUBLIC_SOCKET; ";
-  return { run: (script) => run(unset + script), retry: (script) => retry(unset + script) };
-}
-
-async function untilShown(node: PgNode, name: string, value: string): Promise<void> {
-  await until(async () => await valueOn(node, `show ${name}`) === value || null, { what: `${name} is ${value}` });
-}
-
-/** Asserts that an ejected server has this many rows, and accepts 100 more. */
-async function assertHasRows(node: PgNode, count: number): Promise<void> {
-  await queryAsClient(node, INSERT_100_ROWS);
-  assertEquals(await queryAsClient(node, COUNT_ROWS), `${count + 100}`);
-}
-
-async function createNodeDirectory(path: string): Promise<string> {
-  await Deno.mkdir(path);
-  await chownToNodeUser(path);
-  return path;
-}
-
-async function appendToAutoConf({ dataDir }: PgNode, line: string): Promise<void> {
-  await Deno.writeTextFile(join(dataDir, "postgresql.auto.conf"), `${line}\n`, { append: true });
-}
-
 /** The kit names these pg_hba rules `rule0` and `rule1`. */
 const REJECT_RULES = ["host template1 app all reject", "host template1 postgres all reject"];
 
@@ -92,12 +58,6 @@ async function customize(cluster: PgCluster, node: PgNode): Promise<void> {
   await runCtl(cluster, "config set --unset hba.rule0");
   await untilShown(node, "work_mem", "6MB");
   await node.query("checkpoint");
-}
-
-/** Deletes a node's configuration, its run directory, and every other file outside its data directory. */
-async function deletePgraftFiles({ agent, dataDir }: PgNode): Promise<void> {
-  await runScript(`find ${agent.directory} ${dirname(agent.configFile)} -mindepth 1 \\
-    -path ${dataDir} -prune -o -type f -exec rm -f {} +; rm -r ${agent.directory}/run`);
 }
 
 const CUSTOMIZED_NODE = { ...SINGLE_NODE, parameters: { work_mem: "5MB", wal_level: "logical" }, hba: REJECT_RULES };
@@ -147,6 +107,7 @@ Deno.test("ejecting a cleanly stopped primary", (t) =>
       await assertRefused(run, "recover --lost 2", /ejected/);
       await run("stop --postgres");
 
+      // The postmaster still has its PID.
       assertEquals(node.postmaster(), postmaster);
     });
 
@@ -167,6 +128,7 @@ Deno.test("ejecting a cleanly stopped primary", (t) =>
     });
 
     await t.step("keeps the rows of an unlogged table", async () => {
+      // `customize()` has created the unlogged table with this one row.
       assertEquals(await queryAsClient(node, "select n from cache"), "7");
     });
 
@@ -175,10 +137,12 @@ Deno.test("ejecting a cleanly stopped primary", (t) =>
     });
 
     await t.step("keeps only the user's slots", async () => {
+      // The node also had pgraft's slot pgraft_archive.
       assertEquals(await queryAsClient(node, SLOTS), "mine");
     });
 
     await t.step("keeps the settings of ctl config and of ALTER SYSTEM", async () => {
+      // ctl config has raised work_mem from its initial 5MB. The other value is from ALTER SYSTEM.
       assertEquals(await queryAsClient(node, "show work_mem"), "6MB");
       assertEquals(await queryAsClient(node, "show maintenance_work_mem"), "77MB");
     });
@@ -205,25 +169,6 @@ Deno.test("ejecting a cleanly stopped primary", (t) =>
     });
   }));
 
-/** Creates the logical slot `mine` on a standby, which has to wait for a snapshot in the primary's WAL. */
-async function createLogicalSlot(standby: PgNode, primary: PgNode): Promise<void> {
-  const created = standby.queryLocally("select pg_create_logical_replication_slot('mine', 'pgoutput')");
-  await until(async () => {
-    await primary.query("select pg_log_standby_snapshot()");
-    return await valueOn(standby, "select count(confirmed_flush_lsn) from pg_replication_slots") === "1" || null;
-  }, { what: "the standby has a logical slot" });
-  await created;
-}
-
-/** Inserts 100 rows, which both standbys receive, but which this one does not replay. */
-async function insertWithoutReplayOn(standby: PgNode, primary: PgNode): Promise<void> {
-  await freezeProcessByTitle(standby, /: startup/);
-  await primary.query(INSERT_100_ROWS);
-  const end = await valueOn(primary, "select pg_current_wal_flush_lsn()");
-  const flushed = `select count(*) from pg_stat_replication where flush_lsn >= '${end}'`;
-  await until(async () => await valueOn(primary, flushed) === "2" || null, { what: "both standbys have the rows" });
-}
-
 Deno.test("ejecting a crashed standby", (t) =>
   withPgCluster({ flags: LONG_TIMEOUT_FLAGS, parameters: { wal_level: "logical" } }, async (cluster) => {
     const { primary } = await cluster.settled();
@@ -232,6 +177,7 @@ Deno.test("ejecting a crashed standby", (t) =>
     // A standby keeps its logical slots from PostgreSQL 17 on.
     const hasSlot = Number(await valueOn(primary, "show server_version_num")) >= 170_000;
     if (hasSlot) await createLogicalSlot(standby, primary);
+    // The standby receives 100 rows, and crashes before it has replayed them.
     await insertWithoutReplayOn(standby, primary);
     const timeline = Number(await valueOn(primary, TIMELINE));
     await standby.kill();
@@ -275,11 +221,6 @@ Deno.test("ejecting a crashed standby", (t) =>
       assertEquals(await queryAsClient(standby, SLOTS), hasSlot ? "mine" : "");
     });
   }));
-
-/** A statement that runs `body` for each `i` from 1 to `count`. */
-function sqlLoop(count: number, body: string): string {
-  return `do $$ begin for i in 1..${count} loop ${body}; end loop; end $$`;
-}
 
 Deno.test("a crashed primary is ejected even if it cannot open as a hot standby and nobody can log in", () => {
   const parameters = { max_prepared_transactions: "2", max_locks_per_transaction: "100" };
@@ -328,22 +269,9 @@ Deno.test("a crashed primary is ejected despite pending settings that would brea
     await ejectAndStart(run);
 
     assertEquals(await queryAsClient(node, "select slot_name from pg_replication_slots"), "mine");
+    // The ejection has raised it to what the WAL requires.
     assertNotEquals(await queryAsClient(node, "show max_connections"), "7");
   }));
-
-/** Advances a stopped server's transaction ID almost to wraparound, and crashes it in single-user mode. */
-async function crashNearWraparound(node: PgNode): Promise<void> {
-  const { dataDir } = node;
-  const nearWraparoundXid = 0x7ff00000;
-  await runProgram(node, "pg_resetwal", `-x ${nearWraparoundXid} ${dataDir}`);
-
-  // Single-user mode does not run on a standby.
-  await Deno.remove(join(dataDir, "standby.signal"));
-  const crash = "select txid_current()\ncopy (select) to program 'kill -KILL $PPID'";
-  const output = await runProgram(node, "postgres", `--single -D ${dataDir} postgres <<'END' || true\n${crash}\nEND`);
-  assertMatch(output, /must be vacuumed within/);
-  await runScript(`touch ${dataDir}/standby.signal`);
-}
 
 Deno.test("ejecting a primary that has crashed close to wraparound, with a corrupted Raft log", (t) =>
   withPgCluster({ ...SINGLE_NODE, parameters: { work_mem: "5MB" } }, async (cluster) => {
@@ -370,11 +298,6 @@ Deno.test("ejecting a primary that has crashed close to wraparound, with a corru
       assertEquals(await queryAsClient(node, "show work_mem"), "6MB");
     });
   }));
-
-/** The PIDs of a node's guards. A guard is a process that stops PostgreSQL when its agent has died. */
-function guardsOf({ dataDir }: PgNode): number[] {
-  return processesNaming("pgraft-guard").filter((pid) => processesNaming(dataDir).includes(pid));
-}
 
 const ARCHIVING_PAIR = {
   size: 2,
@@ -432,130 +355,6 @@ interface Crash {
   restore(script?: string): Promise<void>;
 }
 
-/** Returns the running agent's command line, with `eject --yes` in place of `serve`. */
-async function ejectCommandOf({ agent }: PgNode): Promise<Crash["ejectCommand"]> {
-  const commandLine = await Deno.readTextFile(`/proc/${agent.process().pid}/cmdline`);
-  const [command = "", ...serveArgs] = commandLine.replace(/\0$/, "").split("\0");
-  return { command, args: serveArgs.flatMap((arg) => arg === "serve" ? ["eject", "--yes"] : arg) };
-}
-
-async function crashPrimary(cluster: PgCluster): Promise<Crash> {
-  const node = cluster.node(1);
-  const { directory } = node.agent;
-  const run = await localCommandOf(node.agent);
-  const ejectCommand = await ejectCommandOf(node);
-
-  const baseBackup = join(cluster.root, "clone");
-  const login = `-h ${directory}/run -p ${node.port} -U postgres`;
-  await runScript(`mkdir -m 700 ${baseBackup}`);
-  await chownToNodeUser(baseBackup);
-  await runCtl(cluster, "config hba add copies 'local replication all trust'");
-  await until(() => runProgram(node, "pg_basebackup", `${login} -D ${baseBackup} -c fast -X fetch`), {
-    what: "the base backup succeeds",
-  });
-
-  const walMegabytes = 16;
-  await writeWal(node, walMegabytes);
-  await node.query(`insert into ledger select 1, generate_series(1, ${CRASHED_ROWS})`);
-  await node.kill();
-
-  const snapshot = join(cluster.root, "snapshot");
-  await runScript(`cp -a ${directory} ${snapshot}`);
-  const control = await readControl(join(snapshot, "pg"));
-  assert(control.ok);
-  const { timeline, segmentBytes } = control.value;
-  const restore = async (script = "true"): Promise<void> => {
-    await node.kill();
-    await runScript(`rm -rf ${directory}; cp -a ${snapshot} ${directory}; cd ${node.dataDir}; ${script}`);
-    await chownToNodeUser(directory);
-  };
-  return { node, run, timeline, segmentBytes, baseBackup, ejectCommand, restore };
-}
-
-async function assertRefusedUnchanged({ node, run }: Crash, error: RegExp): Promise<void> {
-  const before = await fingerprintOf(node);
-  await assertRefused(run, "eject --yes", error);
-  assertEquals(await fingerprintOf(node), before);
-}
-
-async function assertEjectsCompletely({ node, run }: Crash): Promise<void> {
-  assertNotMatch(await ejectAndStart(run), /Warning/);
-  await assertHasRows(node, CRASHED_ROWS);
-}
-
-/** Starts a base backup without the WAL after its checkpoint, and kills it once recovery has consumed backup_label. */
-async function startWithoutLaterWal({ node, timeline, segmentBytes }: Crash): Promise<void> {
-  const { dataDir } = node;
-  const label = join(dataDir, "backup_label");
-  const [, location = ""] = /^CHECKPOINT LOCATION: (.*)/m.exec(await Deno.readTextFile(label)) ?? [];
-  const lsn = present(parseLsn(location), "an LSN");
-  const segment = join(dataDir, "pg_wal", walSegmentName(timeline, Math.floor(lsn / segmentBytes), segmentBytes));
-
-  // Shrinking the segment and extending it again fills its end with zeros.
-  const checkpointRecordBytes = 120;
-  await Deno.truncate(segment, lsn % segmentBytes + checkpointRecordBytes);
-  await Deno.truncate(segment, segmentBytes);
-
-  await runProgram(node, "pg_ctl", `-D ${dataDir} -l ${dataDir}/log -W -o '-k . -c listen_addresses=' start`);
-  await until(async () => !await pathExists(label) || null, { what: "recovery has begun" });
-  await node.kill();
-}
-
-async function runRefusalSteps(t: Deno.TestContext, crash: Crash): Promise<void> {
-  const { dataDir } = crash.node;
-  const replaceWithBaseBackup = `cd /; rm -r ${dataDir}; cp -a ${crash.baseBackup} ${dataDir}`;
-
-  // A clone is built in `.pgraft-new`.
-  await t.step("refuses an unfinished clone", async () => {
-    await crash.restore(`cd /; mv ${dataDir} ${dataDir}.pgraft-new`);
-    await assertRefusedUnchanged(crash, /A clone into .* did not finish/);
-  });
-
-  await t.step("refuses a data directory that is being re-cloned", async () => {
-    await crash.restore(`mkdir ${dataDir}.pgraft-new`);
-    await assertRefusedUnchanged(crash, /A clone .* or remove .*pgraft-new/);
-  });
-
-  await t.step("refuses a clone that is not consistent yet", async () => {
-    await crash.restore(replaceWithBaseBackup);
-    await assertRefusedUnchanged(crash, INCONSISTENT);
-  });
-
-  await t.step("refuses an unfinished rewind", async () => {
-    await crash.restore(`touch ${dataDir}.rewinding`);
-    await assertRefusedUnchanged(crash, /A rewind .* did not finish/);
-  });
-
-  await t.step("refuses a data directory without its WAL segments", async () => {
-    await crash.restore("rm pg_wal/????????????????????????");
-    await assertRefusedUnchanged(crash, /WAL .* before the consistent recovery point/);
-  });
-
-  await t.step("refuses an unfinished upgrade", async () => {
-    await crash.restore(`mkdir -p ${dataDir}.pgraft-upgrade/new; mv global/pg_control global/pg_control.old`);
-    await assertRefusedUnchanged(crash, /upgrade .* did not finish/);
-  });
-
-  await t.step("refuses a clone that was started without all its WAL", async () => {
-    await crash.restore(replaceWithBaseBackup);
-    await startWithoutLaterWal(crash);
-    await assertRefused(crash.run, "eject --yes", INCONSISTENT);
-  });
-}
-
-/** A script that leaves what unfinished promotions do: a segment of a later timeline, and an empty history file. */
-function leavePromotionFiles({ timeline, segmentBytes }: Crash): string {
-  // A segment's name is its timeline in 8 digits, and its number in 16.
-  const digitsOf = (id: number): string => walSegmentName(id, 0, segmentBytes).slice(0, 8);
-  return `
-    # Find the last segment that does not begin with zeros.
-    for file in pg_wal/${digitsOf(timeline)}????????????????; do
-      if cmp -s -n 2 $file /dev/zero; then :; else last=$file; fi
-    done
-    cp $last pg_wal/${digitsOf(timeline + 2)}$(echo $last | tail -c 17)
-    touch promote pg_wal/${historyFileName(timeline + 1)}; rm standby.signal`;
-}
-
 const FILES_THAT_EJECT_WRITES = [
   "postgresql.conf",
   "postgresql.auto.conf",
@@ -564,75 +363,6 @@ const FILES_THAT_EJECT_WRITES = [
   "pg_ident.conf",
   "pg_hba.conf",
 ];
-
-/** Kills an ejection at a moment of its recovery. The server that it has started keeps running. */
-async function killEjection(crash: Crash, moment: "during replay" | "on the new timeline"): Promise<void> {
-  const { node, timeline } = crash;
-  await using eject = startProcess({ name: "eject", ...crash.ejectCommand });
-  const startupPid = await freezeProcessByTitle(node, /pgraft_eject: startup/);
-  // The recovering server must not admit clients.
-  await assertRejects(() => queryAsClient(node, "select"));
-
-  eject.signal("SIGSTOP");
-  Deno.kill(startupPid, "SIGCONT");
-  if (moment === "on the new timeline") {
-    const history = join(node.dataDir, "pg_wal", historyFileName(timeline + 1));
-    await until(async () => await pathExists(history) || null, { what: moment, longestPauseMs: 1 });
-  }
-
-  await eject.kill();
-  present(node.postmaster(), "the recovering server");
-}
-
-async function runResumptionSteps(t: Deno.TestContext, crash: Crash): Promise<void> {
-  const { node, run } = crash;
-
-  await t.step("succeeds after an interrupted promotion", async () => {
-    await crash.restore(leavePromotionFiles(crash));
-
-    await assertEjectsCompletely(crash);
-  });
-
-  for (const file of FILES_THAT_EJECT_WRITES) {
-    await t.step(`resumes after failing to write ${file}`, async () => {
-      // A directory at the path of the temporary file makes that one write fail.
-      const obstacle = `${file}.pgraft-new`;
-      await crash.restore(`mkdir -p ${obstacle}/x`);
-      await assertRefused(run, "eject --yes", /run pgraft eject again/);
-      await assertRefused(run, "serve", /did not finish: run pgraft eject again/);
-      await until(() => node.processes().length === 0 || node.postmaster(), { what: "its server has settled" });
-
-      await Deno.remove(join(node.dataDir, obstacle), { recursive: true });
-
-      await assertEjectsCompletely(crash);
-    });
-  }
-
-  await t.step("resumes if it stopped before recording its completion", async () => {
-    await crash.restore();
-    assertEquals((await run("eject --yes")).code, 0);
-    await Deno.writeTextFile(join(node.agent.directory, "ejected"), "begun\n");
-
-    await assertEjectsCompletely(crash);
-  });
-
-  for (const moment of ["during replay", "on the new timeline"] as const) {
-    await t.step(`resumes after being killed ${moment}, without its server`, async () => {
-      await crash.restore();
-      await killEjection(crash, moment);
-
-      await assertEjectsCompletely(crash);
-    });
-
-    await t.step(`resumes after being killed ${moment}, with its server`, async () => {
-      await crash.restore();
-      await killEjection(crash, moment);
-      await node.kill();
-
-      await assertEjectsCompletely(crash);
-    });
-  }
-}
 
 Deno.test("ejecting a crashed primary after an unfinished operation", (t) =>
   withPgCluster(SINGLE_NODE, async (cluster) => {
@@ -696,3 +426,289 @@ Deno.test(`following docs/runbooks/uninstall.md on two machines (${MACHINES_NEED
       assertEquals(await one.retry(`${psql} 'table t'`), "7");
     });
   }));
+
+async function runRefusalSteps(t: Deno.TestContext, crash: Crash): Promise<void> {
+  const { dataDir } = crash.node;
+  const replaceWithBaseBackup = `cd /; rm -r ${dataDir}; cp -a ${crash.baseBackup} ${dataDir}`;
+
+  // A clone is built in `.pgraft-new`.
+  await t.step("refuses an unfinished clone", async () => {
+    await crash.restore(`cd /; mv ${dataDir} ${dataDir}.pgraft-new`);
+    await assertRefusedUnchanged(crash, /A clone into .* did not finish/);
+  });
+
+  await t.step("refuses a data directory that is being re-cloned", async () => {
+    await crash.restore(`mkdir ${dataDir}.pgraft-new`);
+    await assertRefusedUnchanged(crash, /A clone .* or remove .*pgraft-new/);
+  });
+
+  await t.step("refuses a clone that is not consistent yet", async () => {
+    await crash.restore(replaceWithBaseBackup);
+    await assertRefusedUnchanged(crash, INCONSISTENT);
+  });
+
+  await t.step("refuses an unfinished rewind", async () => {
+    // This file exists while pg_rewind runs.
+    await crash.restore(`touch ${dataDir}.rewinding`);
+    await assertRefusedUnchanged(crash, /A rewind .* did not finish/);
+  });
+
+  await t.step("refuses a data directory without its WAL segments", async () => {
+    // The name of a segment has 24 digits.
+    await crash.restore("rm pg_wal/????????????????????????");
+    await assertRefusedUnchanged(crash, /WAL .* before the consistent recovery point/);
+  });
+
+  await t.step("refuses an unfinished upgrade", async () => {
+    // pgraft stages an upgrade in this directory, and pg_upgrade --link renames the old pg_control.
+    await crash.restore(`mkdir -p ${dataDir}.pgraft-upgrade/new; mv global/pg_control global/pg_control.old`);
+    await assertRefusedUnchanged(crash, /upgrade .* did not finish/);
+  });
+
+  await t.step("refuses a clone that was started without all its WAL", async () => {
+    await crash.restore(replaceWithBaseBackup);
+    await startWithoutLaterWal(crash);
+    await assertRefused(crash.run, "eject --yes", INCONSISTENT);
+  });
+}
+
+async function runResumptionSteps(t: Deno.TestContext, crash: Crash): Promise<void> {
+  const { node, run } = crash;
+
+  await t.step("succeeds after an interrupted promotion", async () => {
+    await crash.restore(leavePromotionFiles(crash));
+
+    await assertEjectsCompletely(crash);
+  });
+
+  for (const file of FILES_THAT_EJECT_WRITES) {
+    await t.step(`resumes after failing to write ${file}`, async () => {
+      // A directory at the path of the temporary file makes that one write fail.
+      const obstacle = `${file}.pgraft-new`;
+      await crash.restore(`mkdir -p ${obstacle}/x`);
+      await assertRefused(run, "eject --yes", /run pgraft eject again/);
+      await assertRefused(run, "serve", /did not finish: run pgraft eject again/);
+      await until(() => node.processes().length === 0 || node.postmaster(), { what: "its server has settled" });
+
+      await Deno.remove(join(node.dataDir, obstacle), { recursive: true });
+
+      await assertEjectsCompletely(crash);
+    });
+  }
+
+  await t.step("resumes if it stopped before recording its completion", async () => {
+    await crash.restore();
+    assertEquals((await run("eject --yes")).code, 0);
+    // This file records the progress of an ejection, which is "begun" and then "done".
+    await Deno.writeTextFile(join(node.agent.directory, "ejected"), "begun\n");
+
+    await assertEjectsCompletely(crash);
+  });
+
+  for (const moment of ["during replay", "on the new timeline"] as const) {
+    await t.step(`resumes after being killed ${moment}, without its server`, async () => {
+      await crash.restore();
+      await killEjection(crash, moment);
+
+      await assertEjectsCompletely(crash);
+    });
+
+    await t.step(`resumes after being killed ${moment}, with its server`, async () => {
+      await crash.restore();
+      await killEjection(crash, moment);
+      await node.kill();
+
+      await assertEjectsCompletely(crash);
+    });
+  }
+}
+
+/** Checksums the names and contents of a node's files, except the Raft log, whose tail any reader may repair. */
+function fingerprintOf({ agent }: PgNode): Promise<string> {
+  return runScript(`find ${agent.directory} -name raft -prune -o -type f -print0 | sort -z | xargs -0 cksum | cksum`);
+}
+
+/** Runs one of PostgreSQL's programs as the owner of a node's data. */
+async function runProgram({ dataDir }: PgNode, name: string, args: string): Promise<string> {
+  const asOwner = Deno.uid() === 0 ? `runuser -u $(stat -c %U ${dataDir}) -- ` : "";
+  return await runScript(`${asOwner}${findProgram(name)} ${args}`);
+}
+
+/** Enables the socket in /run/postgresql. The test runner turns it off, but this machine has a /run of its own. */
+function withPublicSocket({ run, retry }: DocMachine): Pick<DocMachine, "run" | "retry"> {
+  const unset = "unset PGRAFT_POSTGRESQL_PUBLIC_SOCKET; ";
+  return { run: (script) => run(unset + script), retry: (script) => retry(unset + script) };
+}
+
+async function untilShown(node: PgNode, name: string, value: string): Promise<void> {
+  await until(async () => await valueOn(node, `show ${name}`) === value || null, { what: `${name} is ${value}` });
+}
+
+/** Asserts that an ejected server has this many rows, and accepts 100 more. */
+async function assertHasRows(node: PgNode, count: number): Promise<void> {
+  await queryAsClient(node, INSERT_100_ROWS);
+  assertEquals(await queryAsClient(node, COUNT_ROWS), `${count + 100}`);
+}
+
+async function createNodeDirectory(path: string): Promise<string> {
+  await Deno.mkdir(path);
+  await chownToNodeUser(path);
+  return path;
+}
+
+async function appendToAutoConf({ dataDir }: PgNode, line: string): Promise<void> {
+  await Deno.writeTextFile(join(dataDir, "postgresql.auto.conf"), `${line}\n`, { append: true });
+}
+
+/** Deletes a node's configuration, its run directory, and every other file outside its data directory. */
+async function deletePgraftFiles({ agent, dataDir }: PgNode): Promise<void> {
+  await runScript(`find ${agent.directory} ${dirname(agent.configFile)} -mindepth 1 \\
+    -path ${dataDir} -prune -o -type f -exec rm -f {} +; rm -r ${agent.directory}/run`);
+}
+
+/** Creates the logical slot `mine` on a standby, which has to wait for a snapshot in the primary's WAL. */
+async function createLogicalSlot(standby: PgNode, primary: PgNode): Promise<void> {
+  const created = standby.queryLocally("select pg_create_logical_replication_slot('mine', 'pgoutput')");
+  await until(async () => {
+    await primary.query("select pg_log_standby_snapshot()");
+    return await valueOn(standby, "select count(confirmed_flush_lsn) from pg_replication_slots") === "1" || null;
+  }, { what: "the standby has a logical slot" });
+  await created;
+}
+
+/** Inserts 100 rows, which both standbys receive, but which this one does not replay. */
+async function insertWithoutReplayOn(standby: PgNode, primary: PgNode): Promise<void> {
+  await freezeProcessByTitle(standby, /: startup/);
+  await primary.query(INSERT_100_ROWS);
+  const end = await valueOn(primary, "select pg_current_wal_flush_lsn()");
+  const flushed = `select count(*) from pg_stat_replication where flush_lsn >= '${end}'`;
+  await until(async () => await valueOn(primary, flushed) === "2" || null, { what: "both standbys have the rows" });
+}
+
+/** A statement that runs `body` for each `i` from 1 to `count`. */
+function sqlLoop(count: number, body: string): string {
+  return `do $$ begin for i in 1..${count} loop ${body}; end loop; end $$`;
+}
+
+/** Advances a stopped server's transaction ID almost to wraparound, and crashes it in single-user mode. */
+async function crashNearWraparound(node: PgNode): Promise<void> {
+  const { dataDir } = node;
+  // This is about a million short of 2^31.
+  const nearWraparoundXid = 0x7ff00000;
+  await runProgram(node, "pg_resetwal", `-x ${nearWraparoundXid} ${dataDir}`);
+
+  // Single-user mode does not run on a standby.
+  await Deno.remove(join(dataDir, "standby.signal"));
+  const crash = "select txid_current()\ncopy (select) to program 'kill -KILL $PPID'";
+  const output = await runProgram(node, "postgres", `--single -D ${dataDir} postgres <<'END' || true\n${crash}\nEND`);
+  assertMatch(output, /must be vacuumed within/);
+  await runScript(`touch ${dataDir}/standby.signal`);
+}
+
+/** The PIDs of a node's guards. A guard is a process that stops PostgreSQL when its agent has died. */
+function guardsOf({ dataDir }: PgNode): number[] {
+  return processesNaming("pgraft-guard").filter((pid) => processesNaming(dataDir).includes(pid));
+}
+
+/** Returns the running agent's command line, with `eject --yes` in place of `serve`. */
+async function ejectCommandOf({ agent }: PgNode): Promise<Crash["ejectCommand"]> {
+  const commandLine = await Deno.readTextFile(`/proc/${agent.process().pid}/cmdline`);
+  const [command = "", ...serveArgs] = commandLine.replace(/\0$/, "").split("\0");
+  return { command, args: serveArgs.flatMap((arg) => arg === "serve" ? ["eject", "--yes"] : arg) };
+}
+
+/** Takes a base backup of the node, inserts the rows, kills it, and saves a copy of its files. */
+async function crashPrimary(cluster: PgCluster): Promise<Crash> {
+  const node = cluster.node(1);
+  const { directory } = node.agent;
+  const run = await localCommandOf(node.agent);
+  const ejectCommand = await ejectCommandOf(node);
+
+  const baseBackup = join(cluster.root, "clone");
+  const login = `-h ${directory}/run -p ${node.port} -U postgres`;
+  await runScript(`mkdir -m 700 ${baseBackup}`);
+  await chownToNodeUser(baseBackup);
+  await runCtl(cluster, "config hba add copies 'local replication all trust'");
+  await until(() => runProgram(node, "pg_basebackup", `${login} -D ${baseBackup} -c fast -X fetch`), {
+    what: "the base backup succeeds",
+  });
+
+  const walMegabytes = 16;
+  await writeWal(node, walMegabytes);
+  await node.query(`insert into ledger select 1, generate_series(1, ${CRASHED_ROWS})`);
+  await node.kill();
+
+  const snapshot = join(cluster.root, "snapshot");
+  await runScript(`cp -a ${directory} ${snapshot}`);
+  const control = await readControl(join(snapshot, "pg"));
+  assert(control.ok);
+  const { timeline, segmentBytes } = control.value;
+  const restore = async (script = "true"): Promise<void> => {
+    await node.kill();
+    await runScript(`rm -rf ${directory}; cp -a ${snapshot} ${directory}; cd ${node.dataDir}; ${script}`);
+    await chownToNodeUser(directory);
+  };
+  return { node, run, timeline, segmentBytes, baseBackup, ejectCommand, restore };
+}
+
+async function assertRefusedUnchanged({ node, run }: Crash, error: RegExp): Promise<void> {
+  const before = await fingerprintOf(node);
+  await assertRefused(run, "eject --yes", error);
+  assertEquals(await fingerprintOf(node), before);
+}
+
+/** Asserts that an ejection succeeds without a warning, and that its server has all rows and accepts more. */
+async function assertEjectsCompletely({ node, run }: Crash): Promise<void> {
+  assertNotMatch(await ejectAndStart(run), /Warning/);
+  await assertHasRows(node, CRASHED_ROWS);
+}
+
+/** Starts a base backup without the WAL after its checkpoint, and kills it once recovery has consumed backup_label. */
+async function startWithoutLaterWal({ node, timeline, segmentBytes }: Crash): Promise<void> {
+  const { dataDir } = node;
+  const label = join(dataDir, "backup_label");
+  const [, location = ""] = /^CHECKPOINT LOCATION: (.*)/m.exec(await Deno.readTextFile(label)) ?? [];
+  const lsn = present(parseLsn(location), "an LSN");
+  const segment = join(dataDir, "pg_wal", walSegmentName(timeline, Math.floor(lsn / segmentBytes), segmentBytes));
+
+  // Shrinking the segment and extending it again fills its end with zeros.
+  const checkpointRecordBytes = 120;
+  await Deno.truncate(segment, lsn % segmentBytes + checkpointRecordBytes);
+  await Deno.truncate(segment, segmentBytes);
+
+  await runProgram(node, "pg_ctl", `-D ${dataDir} -l ${dataDir}/log -W -o '-k . -c listen_addresses=' start`);
+  await until(async () => !await pathExists(label) || null, { what: "recovery has begun" });
+  await node.kill();
+}
+
+/** A script that leaves what unfinished promotions do: a segment of a later timeline, and an empty history file. */
+function leavePromotionFiles({ timeline, segmentBytes }: Crash): string {
+  // A segment's name is its timeline in 8 digits, and its number in 16. `tail -c 17` takes those and the newline.
+  const digitsOf = (id: number): string => walSegmentName(id, 0, segmentBytes).slice(0, 8);
+  return `
+    # Find the last segment that does not begin with zeros.
+    for file in pg_wal/${digitsOf(timeline)}????????????????; do
+      if cmp -s -n 2 $file /dev/zero; then :; else last=$file; fi
+    done
+    cp $last pg_wal/${digitsOf(timeline + 2)}$(echo $last | tail -c 17)
+    touch promote pg_wal/${historyFileName(timeline + 1)}; rm standby.signal`;
+}
+
+/** Kills an ejection at a moment of its recovery. The server that it has started keeps running. */
+async function killEjection(crash: Crash, moment: "during replay" | "on the new timeline"): Promise<void> {
+  const { node, timeline } = crash;
+  await using eject = startProcess({ name: "eject", ...crash.ejectCommand });
+  const startupPid = await freezeProcessByTitle(node, /pgraft_eject: startup/);
+  // The recovering server must not admit clients.
+  await assertRejects(() => queryAsClient(node, "select"));
+
+  eject.signal("SIGSTOP");
+  Deno.kill(startupPid, "SIGCONT");
+  if (moment === "on the new timeline") {
+    const history = join(node.dataDir, "pg_wal", historyFileName(timeline + 1));
+    await until(async () => await pathExists(history) || null, { what: moment, longestPauseMs: 1 });
+  }
+
+  await eject.kill();
+  present(node.postmaster(), "the recovering server");
+}

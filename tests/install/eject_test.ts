@@ -52,5 +52,6 @@ containerTest("the ejected volume of a killed container runs as plain PostgreSQL
   const output = await podman("run", "--rm", ...imageOnVolume, "eject", "--yes");
   await using plain = await startContainer(...imageOnVolume, ...foregroundCommandIn(output));
 
+  // The statement returns a row only if the one from before the kill has survived, and the server is writable.
   assertEquals(await query(plain, "update t set n = 8 returning *"), ["8"]);
 });

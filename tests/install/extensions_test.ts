@@ -30,6 +30,77 @@ const NAMES = ["pg1", "pg2", "pg3"];
 const HOME = "/var/lib/postgresql";
 const ROUTER_PORT = 7432;
 
+containerTest("an image with additional packages", [], async (t) => {
+  // Builds the image with the package postgresql-17-pgvector.
+  await buildTestImage("docs/operate/extensions.md#image", IMAGE);
+
+  await t.step("has PgBouncer", async () => {
+    assertMatch(await podman("run", "--rm", "--network=none", IMAGE, "pgbouncer", "--version"), /^PgBouncer/);
+  });
+  await t.step("in a cluster", runClusterSteps);
+  await t.step("with PostgreSQL 17 and 18", runVersionSteps);
+});
+
+/** The second step needs the extension that the first adds. */
+async function runClusterSteps(t: Deno.TestContext): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const { primary, standby } = await startCluster(stack);
+
+  await t.step("pgvector can be added from a standby's container", async () => {
+    // Runs `pgraft ctl database extension add vector`.
+    const addExtension = docBlock("docs/operate/extensions.md#vector", {
+      "docker compose exec pg1": `podman exec ${standby.name}`,
+    });
+
+    const output = await runTool(["sh", "-ec", addExtension]);
+
+    assertMatch(output, /The extension vector is ready in the database postgres/);
+  });
+
+  await t.step("a pgvector index finds a row that was updated after a failover", async () => {
+    const router = await routerOf(standby);
+    // The row n has the vector [n,0], and the index is named `nearest`.
+    await createIndexedItems(router);
+
+    await podman("kill", primary.name);
+    await queryWhenOpen(router, "update items set embedding = '[41.9,0]' where id = 7");
+
+    // An outdated index would find the row 42.
+    const nearest = "select id from items order by embedding <-> '[41.9,0]' limit 1";
+    using connection = await connectPostgres({ address: router });
+    await connection.query("set enable_seqscan = off");
+    assertMatch((await connection.query(`explain ${nearest}`)).rows.join(), /Index Scan using nearest/);
+    assertEquals((await connection.query(nearest)).rows, [["7"]]);
+  });
+}
+
+async function runVersionSteps(t: Deno.TestContext): Promise<void> {
+  // Debian has only version 17, so npm's build of 18 is mounted where its package would be.
+  await using folder = await stagingFolder();
+  const { binDir } = await provideEmbedded({ major: 18, directory: folder.path, onProgress: () => {} });
+  const bothVersions = [`--volume=${dirname(binDir)}:/usr/lib/postgresql/18:ro`, "--env=PG_NEXT_MAJOR=18"];
+
+  await t.step("a volume runs the older version by default", async () => {
+    await using volume = await createEngineObject("volume");
+
+    const atFirstStart = await majorOn(volume.name, bothVersions);
+    const atSecondStart = await majorOn(volume.name, bothVersions);
+
+    assertEquals(atFirstStart, 17);
+    assertEquals(atSecondStart, 17);
+  });
+
+  await t.step("a volume that was created with the newer version keeps it without being told", async () => {
+    await using volume = await createEngineObject("volume");
+
+    const atFirstStart = await majorOn(volume.name, [...bothVersions, "--env=PGRAFT_POSTGRESQL_VERSION=18"]);
+    const atSecondStart = await majorOn(volume.name, bothVersions);
+
+    assertEquals(atFirstStart, 18);
+    assertEquals(atSecondStart, 18);
+  });
+}
+
 /** Every node has a router, which forwards to the primary. */
 async function routerOf(node: TestContainer): Promise<WireAddress> {
   return { host: await node.address(), port: ROUTER_PORT, password: SECRET };
@@ -63,38 +134,6 @@ async function createIndexedItems(router: WireAddress): Promise<void> {
   await queryWhenOpen(router, "create index if not exists nearest on items using hnsw (embedding vector_l2_ops)");
 }
 
-/** The second step needs the extension that the first adds. */
-async function runClusterSteps(t: Deno.TestContext): Promise<void> {
-  await using stack = new AsyncDisposableStack();
-  const { primary, standby } = await startCluster(stack);
-
-  await t.step("pgvector can be added from a standby's container", async () => {
-    // Runs `pgraft ctl database extension add vector`.
-    const addExtension = docBlock("docs/operate/extensions.md#vector", {
-      "docker compose exec pg1": `podman exec ${standby.name}`,
-    });
-
-    const output = await runTool(["sh", "-ec", addExtension]);
-
-    assertMatch(output, /The extension vector is ready in the database postgres/);
-  });
-
-  await t.step("a pgvector index finds a row that was updated after a failover", async () => {
-    const router = await routerOf(standby);
-    await createIndexedItems(router);
-
-    await podman("kill", primary.name);
-    await queryWhenOpen(router, "update items set embedding = '[41.9,0]' where id = 7");
-
-    // An outdated index would find the row 42.
-    const nearest = "select id from items order by embedding <-> '[41.9,0]' limit 1";
-    using connection = await connectPostgres({ address: router });
-    await connection.query("set enable_seqscan = off");
-    assertMatch((await connection.query(`explain ${nearest}`)).rows.join(), /Index Scan using nearest/);
-    assertEquals((await connection.query(nearest)).rows, [["7"]]);
-  });
-}
-
 /** Starts and stops a container on the volume, and returns the major version of PostgreSQL that it ran. */
 async function majorOn(volume: string, flags: readonly string[]): Promise<number> {
   const login = `--env=POSTGRES_PASSWORD=${SECRET}`;
@@ -107,41 +146,3 @@ async function majorOn(volume: string, flags: readonly string[]): Promise<number
   await podman("stop", "--time=60", node.name);
   return Number(major);
 }
-
-async function runVersionSteps(t: Deno.TestContext): Promise<void> {
-  // Debian has only version 17, so npm's build of 18 is mounted where its package would be.
-  await using folder = await stagingFolder();
-  const { binDir } = await provideEmbedded({ major: 18, directory: folder.path, onProgress: () => {} });
-  const bothVersions = [`--volume=${dirname(binDir)}:/usr/lib/postgresql/18:ro`, "--env=PG_NEXT_MAJOR=18"];
-
-  await t.step("a volume runs the older version by default", async () => {
-    await using volume = await createEngineObject("volume");
-
-    const atFirstStart = await majorOn(volume.name, bothVersions);
-    const atSecondStart = await majorOn(volume.name, bothVersions);
-
-    assertEquals(atFirstStart, 17);
-    assertEquals(atSecondStart, 17);
-  });
-
-  await t.step("a volume that was created with the newer version keeps it without being told", async () => {
-    await using volume = await createEngineObject("volume");
-
-    const atFirstStart = await majorOn(volume.name, [...bothVersions, "--env=PGRAFT_POSTGRESQL_VERSION=18"]);
-    const atSecondStart = await majorOn(volume.name, bothVersions);
-
-    assertEquals(atFirstStart, 18);
-    assertEquals(atSecondStart, 18);
-  });
-}
-
-containerTest("an image with additional packages", [], async (t) => {
-  // Builds the image with the package postgresql-17-pgvector.
-  await buildTestImage("docs/operate/extensions.md#image", IMAGE);
-
-  await t.step("has PgBouncer", async () => {
-    assertMatch(await podman("run", "--rm", "--network=none", IMAGE, "pgbouncer", "--version"), /^PgBouncer/);
-  });
-  await t.step("in a cluster", runClusterSteps);
-  await t.step("with PostgreSQL 17 and 18", runVersionSteps);
-});

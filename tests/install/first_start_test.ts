@@ -54,5 +54,6 @@ containerTest("a new cluster of three containers loses no row when its primary i
 
   await podman("kill", primary.name);
 
+  // This waits for further acknowledged rows, and then looks for every acknowledged row in the table.
   await assertNoRowLost(ledger, router);
 });

@@ -40,17 +40,6 @@ createdb -U shop shop
 psql -U shop -c "create role banned login password 's3cret'; create table t as select 'kept' as word"
 pg_ctl stop`;
 
-/** Runs psql in another container, as an application would. */
-async function psqlFromOutside(server: TestContainer, login: string, sql: string): Promise<string> {
-  const target = `host=${await server.address()} password=s3cret ${login}`;
-  return await podman("run", "--rm", TEST_IMAGE, "psql", target, "-Atc", sql);
-}
-
-/** Runs a shell script in a temporary container of the image. */
-function inVolume(flags: readonly string[], script: string): Promise<string> {
-  return podman("run", "--rm", "--network=none", ...flags, TEST_IMAGE, "bash", "-ec", script);
-}
-
 /** Where a volume of the official image is mounted, and where its data directory is before and after the takeover. */
 interface Layout {
   readonly mountPoint: string;
@@ -70,64 +59,27 @@ const LAYOUT_FROM_18: Layout = {
   pgraftDataDir: `${HOME}/17/docker`,
 };
 
-/** Starts a new container on a volume with the official database, checks it through this port, and stops it. */
-async function runContainerSteps(t: Deno.TestContext, mount: string, port: number): Promise<void> {
-  await using node = await startContainer(mount, ...LOGIN, TEST_IMAGE);
-  await untilContainersServe([node]);
+/** Runs a plain server that allows replication, and creates /tmp/ready once it has the table `t`. */
+const PLAIN_SERVER = `initdb --no-sync --auth=scram-sha-256 --pwfile=<(echo s3cret)
+  printf 'host %s all all scram-sha-256\\n' all replication > $PGDATA/pg_hba.conf
+  pg_ctl -o '-c listen_addresses=* -c max_slot_wal_keep_size=1GB' start
+  psql -h localhost -c "create table t as select 'kept' as word"; touch /tmp/ready; exec sleep infinity`;
 
-  await t.step("has the rows", async () => {
-    assertEquals(await psqlFromOutside(node, `port=${port} user=shop`, "table t"), "kept");
-  });
+containerTest("the image replaces the official one", [], async (t) => {
+  await buildTestImage();
 
-  await t.step("applies the pg_hba rules", async () => {
-    await assertRejects(() => psqlFromOutside(node, `port=${port} user=banned dbname=shop`, "select"), Error, "reject");
-  });
-
-  await t.step("stops cleanly", async () => {
-    await podman("stop", "--time=60", node.name);
-
-    assertEquals(await podman("inspect", "--format={{.State.ExitCode}}", node.name), "0");
-  });
-}
-
-async function runTakeoverSteps(t: Deno.TestContext, layout: Layout): Promise<void> {
-  await using volume = await createEngineObject("volume");
-  const mount = `--volume=${volume.name}:${layout.mountPoint}`;
-  await inVolume([mount, `--env=PGDATA=${layout.officialDataDir}`], OFFICIAL_DATABASE);
-
-  await t.step("the first container, reached directly", (t) => runContainerSteps(t, mount, POSTGRES_PORT));
+  await t.step("initializes a new volume", runInitializationSteps);
   await t.step(
-    "a later container with another host name, reached through its router",
-    (t) => runContainerSteps(t, mount, ROUTER_PORT),
+    "takes over a volume with the layout of version 17 and earlier",
+    (t) => runTakeoverSteps(t, LAYOUT_UNTIL_17),
   );
-
-  await t.step("plain PostgreSQL accepts writes again once the original files are restored", async () => {
-    const restoreFiles = `cd ${layout.pgraftDataDir}
-      for f in *.before-pgraft; do mv $f \${f%.before-pgraft}; done; rm -f standby.signal`;
-    const startAndInsert = "pg_ctl -s -D . -l /tmp/log start; psql -U shop -Atc 'insert into t table t'";
-
-    const output = await inVolume([mount], `${restoreFiles}\n${startAndInsert}`);
-
-    assertEquals(output, "INSERT 0 1");
-  });
-}
-
-/** Writes initialization scripts of each supported kind, which add the words sql, gz and s3cret. The last one fails. */
-async function writeScripts(scripts: string): Promise<void> {
-  await Deno.chmod(scripts, 0o755);
-  const write = (name: string, text: string, mode = 0o644): Promise<void> =>
-    Deno.writeTextFile(join(scripts, name), text, { mode });
-  await write("password", "s3cret\n");
-  await write(
-    "1.sql",
-    "create role app login; create database other;\ncreate table t (word text);\ncopy t from stdin;\nsql\n\\.\n",
+  await t.step(
+    "takes over a volume with the layout of version 18 and later",
+    (t) => runTakeoverSteps(t, LAYOUT_FROM_18),
   );
-  await Deno.writeFile(join(scripts, "2.sql.gz"), gzipSync("insert into t values ('gz'); grant all on t to app"));
-  // A script that is not executable is sourced, so the next one sees its variable.
-  await write("3.sh", "export WORD=$POSTGRES_PASSWORD");
-  await write("4.sh", `#!/bin/sh\npsql -U app -d "$POSTGRES_DB" -c "insert into t values ('$WORD')"`, 0o755);
-  await write("5.sql", "select * from nowhere");
-}
+  await t.step("adopts a server in another container", adoptsServerInAnotherContainer);
+  await t.step("refuses an invalid setup", runRefusalSteps);
+});
 
 async function runInitializationSteps(t: Deno.TestContext): Promise<void> {
   await using stack = new AsyncDisposableStack();
@@ -152,6 +104,7 @@ async function runInitializationSteps(t: Deno.TestContext): Promise<void> {
     untilInContainers([node], `the log matches ${pattern}`, async () => pattern.exec(await node.logs()));
 
   await t.step("a failing script leaves no data directory", async () => {
+    // The last script, 5.sql, selects from the missing table `nowhere`.
     await untilLogged(/5\.sql:1: ERROR: .*nowhere/);
 
     await node.exec("test", "!", "-e", `${HOME}/data/pgdata`);
@@ -165,12 +118,14 @@ async function runInitializationSteps(t: Deno.TestContext): Promise<void> {
     await Deno.remove(join(scripts, "5.sql"));
     await untilContainersServe([node]);
 
+    // 1.sql and 2.sql.gz each add a word. 3.sh exports the password, which 4.sh adds.
     assertEquals(await query("select array(table t)"), "{sql,gz,s3cret}");
   });
 
   await t.step("POSTGRES_INITDB_ARGS overrides a part of the official locale", async () => {
     const locale = await query("select datcollate, datctype from pg_database where datname = current_database()");
 
+    // The arguments set only the collation, so the character type is the official image's.
     assertEquals(locale, "C|en_US.utf8");
   });
 
@@ -179,6 +134,7 @@ async function runInitializationSteps(t: Deno.TestContext): Promise<void> {
   });
 
   await t.step("the automatic tuning takes that setting into account", async () => {
+    // work_mem is at most a sixteenth of /dev/shm, which has 64 MB.
     assertMatch(
       await node.logs(),
       /code=tuning_started .* of memory[^]*=work_mem value=4MB reason="1\/8 of memory across 177 connections/,
@@ -206,12 +162,69 @@ async function runInitializationSteps(t: Deno.TestContext): Promise<void> {
   });
 }
 
-/** Asserts that a container with these flags exits with a usage error that matches `message`. */
-async function assertRefused(flags: readonly string[], message: RegExp): Promise<void> {
-  const run = ["podman", "run", "--rm", "--network=none", "--timeout=60"];
-  const { code, stderr } = await tryTool([...run, ...flags, TEST_IMAGE]);
-  assertMatch(stderr, message);
-  assertEquals(code, USAGE_ERROR);
+async function runTakeoverSteps(t: Deno.TestContext, layout: Layout): Promise<void> {
+  await using volume = await createEngineObject("volume");
+  const mount = `--volume=${volume.name}:${layout.mountPoint}`;
+  await inVolume([mount, `--env=PGDATA=${layout.officialDataDir}`], OFFICIAL_DATABASE);
+
+  await t.step("the first container, reached directly", (t) => runContainerSteps(t, mount, POSTGRES_PORT));
+  await t.step(
+    "a later container with another host name, reached through its router",
+    (t) => runContainerSteps(t, mount, ROUTER_PORT),
+  );
+
+  await t.step("plain PostgreSQL accepts writes again once the original files are restored", async () => {
+    const restoreFiles = `cd ${layout.pgraftDataDir}
+      for f in *.before-pgraft; do mv $f \${f%.before-pgraft}; done; rm -f standby.signal`;
+    const startAndInsert = "pg_ctl -s -D . -l /tmp/log start; psql -U shop -Atc 'insert into t table t'";
+
+    const output = await inVolume([mount], `${restoreFiles}\n${startAndInsert}`);
+
+    assertEquals(output, "INSERT 0 1");
+  });
+}
+
+/** Starts a new container on a volume with the official database, checks it through this port, and stops it. */
+async function runContainerSteps(t: Deno.TestContext, mount: string, port: number): Promise<void> {
+  await using node = await startContainer(mount, ...LOGIN, TEST_IMAGE);
+  await untilContainersServe([node]);
+
+  await t.step("has the rows", async () => {
+    // `OFFICIAL_DATABASE` has created this row, and a pg_hba rule that rejects the user `banned`.
+    assertEquals(await psqlFromOutside(node, `port=${port} user=shop`, "table t"), "kept");
+  });
+
+  await t.step("applies the pg_hba rules", async () => {
+    await assertRejects(() => psqlFromOutside(node, `port=${port} user=banned dbname=shop`, "select"), Error, "reject");
+  });
+
+  await t.step("stops cleanly", async () => {
+    await podman("stop", "--time=60", node.name);
+
+    assertEquals(await podman("inspect", "--format={{.State.ExitCode}}", node.name), "0");
+  });
+}
+
+async function adoptsServerInAnotherContainer(): Promise<void> {
+  await using network = await createEngineObject("network");
+  await using volume = await createEngineObject("volume");
+  const shared = [`--network=${network.name}`, "--env=PGPASSWORD=s3cret"];
+  const nodeFlags = [...shared, "--hostname=pg1", "--network-alias=pg1", `--volume=${volume.name}:${HOME}`];
+  await using source = await startContainer(
+    ...shared,
+    "--env=PGDATA=/tmp/data",
+    TEST_IMAGE,
+    "bash",
+    "-ec",
+    PLAIN_SERVER,
+  );
+  await untilInContainers([source], "the source runs", () => source.exec("ls", "/tmp/ready").catch(() => null));
+
+  await adoptFrom(source, nodeFlags);
+
+  await using node = await startContainer(...nodeFlags, `--env=PGRAFT_CONFIG=${HOME}/node/pgraft.conf`, TEST_IMAGE);
+  await untilContainersServe([node]);
+  assertEquals(await node.exec("psql", "-h", "pg1", "-Atc", "insert into t table t returning *", "-q"), "kept");
 }
 
 /** Where a pattern has a second line, that is the line for compose.yaml that the error suggests. */
@@ -265,11 +278,41 @@ async function runRefusalSteps(t: Deno.TestContext): Promise<void> {
   });
 }
 
-/** Runs a plain server that allows replication, and creates /tmp/ready once it has the table `t`. */
-const PLAIN_SERVER = `initdb --no-sync --auth=scram-sha-256 --pwfile=<(echo s3cret)
-  printf 'host %s all all scram-sha-256\\n' all replication > $PGDATA/pg_hba.conf
-  pg_ctl -o '-c listen_addresses=* -c max_slot_wal_keep_size=1GB' start
-  psql -h localhost -c "create table t as select 'kept' as word"; touch /tmp/ready; exec sleep infinity`;
+/** Runs psql in another container, as an application would. */
+async function psqlFromOutside(server: TestContainer, login: string, sql: string): Promise<string> {
+  const target = `host=${await server.address()} password=s3cret ${login}`;
+  return await podman("run", "--rm", TEST_IMAGE, "psql", target, "-Atc", sql);
+}
+
+/** Runs a shell script in a temporary container of the image. */
+function inVolume(flags: readonly string[], script: string): Promise<string> {
+  return podman("run", "--rm", "--network=none", ...flags, TEST_IMAGE, "bash", "-ec", script);
+}
+
+/** Writes initialization scripts of each supported kind, which add the words sql, gz and s3cret. The last one fails. */
+async function writeScripts(scripts: string): Promise<void> {
+  await Deno.chmod(scripts, 0o755);
+  const write = (name: string, text: string, mode = 0o644): Promise<void> =>
+    Deno.writeTextFile(join(scripts, name), text, { mode });
+  await write("password", "s3cret\n");
+  await write(
+    "1.sql",
+    "create role app login; create database other;\ncreate table t (word text);\ncopy t from stdin;\nsql\n\\.\n",
+  );
+  await Deno.writeFile(join(scripts, "2.sql.gz"), gzipSync("insert into t values ('gz'); grant all on t to app"));
+  // A script that is not executable is sourced, so the next one sees its variable.
+  await write("3.sh", "export WORD=$POSTGRES_PASSWORD");
+  await write("4.sh", `#!/bin/sh\npsql -U app -d "$POSTGRES_DB" -c "insert into t values ('$WORD')"`, 0o755);
+  await write("5.sql", "select * from nowhere");
+}
+
+/** Asserts that a container with these flags exits with a usage error that matches `message`. */
+async function assertRefused(flags: readonly string[], message: RegExp): Promise<void> {
+  const run = ["podman", "run", "--rm", "--network=none", "--timeout=60"];
+  const { code, stderr } = await tryTool([...run, ...flags, TEST_IMAGE]);
+  assertMatch(stderr, message);
+  assertEquals(code, USAGE_ERROR);
+}
 
 /** Runs `pgraft adopt` in a temporary container: it replicates the source, and takes over once that has stopped. */
 async function adoptFrom(source: TestContainer, nodeFlags: readonly string[]): Promise<void> {
@@ -282,41 +325,3 @@ async function adoptFrom(source: TestContainer, nodeFlags: readonly string[]): P
   await shell.exec(...adopt, "--cut-over", "--at", checkpointLsn);
   await podman("stop", shell.name);
 }
-
-async function adoptsServerInAnotherContainer(): Promise<void> {
-  await using network = await createEngineObject("network");
-  await using volume = await createEngineObject("volume");
-  const shared = [`--network=${network.name}`, "--env=PGPASSWORD=s3cret"];
-  const nodeFlags = [...shared, "--hostname=pg1", "--network-alias=pg1", `--volume=${volume.name}:${HOME}`];
-  await using source = await startContainer(
-    ...shared,
-    "--env=PGDATA=/tmp/data",
-    TEST_IMAGE,
-    "bash",
-    "-ec",
-    PLAIN_SERVER,
-  );
-  await untilInContainers([source], "the source runs", () => source.exec("ls", "/tmp/ready").catch(() => null));
-
-  await adoptFrom(source, nodeFlags);
-
-  await using node = await startContainer(...nodeFlags, `--env=PGRAFT_CONFIG=${HOME}/node/pgraft.conf`, TEST_IMAGE);
-  await untilContainersServe([node]);
-  assertEquals(await node.exec("psql", "-h", "pg1", "-Atc", "insert into t table t returning *", "-q"), "kept");
-}
-
-containerTest("the image replaces the official one", [], async (t) => {
-  await buildTestImage();
-
-  await t.step("initializes a new volume", runInitializationSteps);
-  await t.step(
-    "takes over a volume with the layout of version 17 and earlier",
-    (t) => runTakeoverSteps(t, LAYOUT_UNTIL_17),
-  );
-  await t.step(
-    "takes over a volume with the layout of version 18 and later",
-    (t) => runTakeoverSteps(t, LAYOUT_FROM_18),
-  );
-  await t.step("adopts a server in another container", adoptsServerInAnotherContainer);
-  await t.step("refuses an invalid setup", runRefusalSteps);
-});

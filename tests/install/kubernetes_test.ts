@@ -27,10 +27,6 @@ while :; do echo "$insert \watch 0.1" | psql "$DATABASE_URL" -qAt; sleep 0.1; do
 while :; do echo "select 'read' \watch 1" | psql "$READ_URL" -qAt; sleep 0.1; done &
 while :; do psql "$DATABASE_URL" -qAtc "$insert"; sleep 1; done`;
 
-function indent(yaml: string): string {
-  return yaml.replaceAll(/^(?=.)/gm, "    ");
-}
-
 /** The release of the guide, and an application that uses it. */
 class Release {
   constructor(readonly kube: Kubernetes) {}
@@ -131,6 +127,46 @@ ${indent(env)}END`);
 /** Runs a named step, and aborts the test with the pods' logs if it fails. */
 type Step = (name: string, run: () => Promise<unknown>) => Promise<void>;
 
+containerTest(
+  "the chart keeps an application writing through a cluster's lifecycle",
+  KUBERNETES_PROGRAMS,
+  async (t) => {
+    await buildTestImage();
+    await using kube = await startKubernetes();
+    for (const name of ["pgraft:17", "pgraft:17-next"]) await kube.loadImage(TEST_IMAGE, name);
+    const release = new Release(kube);
+    const step: Step = async (name, run) => {
+      const hasPassed = await t.step(name, async () => void await run());
+      if (hasPassed) return;
+      throw new Error(
+        await release.run("kubectl get pods; kubectl logs -l app.kubernetes.io/instance=db --prefix --tail=40 || true"),
+      );
+    };
+
+    await runInstallationSteps(step, release);
+    await runUpgradeSteps(step, release);
+    await runNodeChangeSteps(step, release);
+    await runRestoreSteps(step, release);
+  },
+);
+
+containerTest("the plain manifest runs with manually created Secrets", KUBERNETES_PROGRAMS, async () => {
+  await buildTestImage();
+  await using kube = await startKubernetes();
+  await kube.loadImage(TEST_IMAGE, "pgraft:17");
+  const createSecrets = docBlock("docs/start/kubernetes.md#own-secrets");
+  // Applies the manifest and waits for its setup job. The pods request less CPU here, to fit on a test machine.
+  const applyManifest = docBlock("docs/start/kubernetes.md#manifest", {
+    "deploy/kubernetes/pgraft.yaml": "<(sed s/500m/100m/ deploy/kubernetes/pgraft.yaml)",
+  });
+
+  await kube.run(createSecrets + applyManifest);
+
+  const password = "PGPASSWORD=$(kubectl get secret db-app -o 'jsonpath={.data.password}' | base64 -d)";
+  const output = await kube.run(`kubectl exec db-0 -- env ${password} psql -h db-rw -U app -c 'create table t ()'`);
+  assertMatch(output, /CREATE TABLE/);
+});
+
 async function runInstallationSteps(step: Step, release: Release): Promise<void> {
   await step("installs under the restricted pod security profile", async () => {
     await release.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted");
@@ -154,6 +190,7 @@ storage: { wal: { size: 4Gi } }`);
   });
 
   await step("shared_buffers is a quarter of the memory limit", async () => {
+    // The first step has set the limit to 1Gi.
     assertEquals(await release.sql("show shared_buffers"), "256MB");
   });
 
@@ -197,22 +234,6 @@ storage: { wal: { size: 4Gi } }`);
   });
 }
 
-/** Replaces the image and enables backups. The cluster's Secret is saved as db-cluster.yaml for later steps. */
-async function upgradeWithBackups(release: Release): Promise<void> {
-  await release.run(`kubectl create -f - <<'END'
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: { name: backups }
-spec: { accessModes: [ReadWriteMany], resources: { requests: { storage: 10Gi } } }
-END`);
-  // Five servers will share the three machines later, and the pods are replaced here anyway.
-  await release.upgrade(`backup: { repository: /backups, claimName: backups, settings: { keep_for: 30d } }
-spread: { machines: prefer }
-image: { tag: 17-next }`);
-  // Saves the Secret, and confirms to pgraft that its backup key is safe.
-  await release.run(docBlock("docs/start/kubernetes.md#keep-secret"));
-}
-
 async function runUpgradeSteps(step: Step, release: Release): Promise<void> {
   await step("a new image and enabling backups cause no client error", async () => {
     await release.withoutErrors(() => upgradeWithBackups(release));
@@ -243,6 +264,7 @@ async function runUpgradeSteps(step: Step, release: Release): Promise<void> {
   await step("a misspelled parameter fails the upgrade with a suggestion", async () => {
     await assertRejects(() => release.upgrade("parameters: { work_men: 1MB }"));
 
+    // The job that applies the values asks "did you mean work_mem".
     assertMatch(await release.run("kubectl logs job/db-apply"), SETTINGS.parameterSuggestion);
   });
 
@@ -250,6 +272,7 @@ async function runUpgradeSteps(step: Step, release: Release): Promise<void> {
     // The same upgrade enables PgBouncer for the next step.
     await release.upgrade("parameters: { max_connections: 200 }\npgbouncer: { enabled: true, replicas: 1 }");
 
+    // The guide's values had set 16MB, and the new `parameters` replace them.
     assertNotEquals(await release.sql("show work_mem"), "16MB");
   });
 
@@ -307,6 +330,7 @@ async function runNodeChangeSteps(step: Step, release: Release): Promise<void> {
   });
 
   await step("scales down to three nodes, even if that removes the primary", async () => {
+    // Scaling down removes the pods with the highest numbers.
     await release.retry("kubectl exec db-0 -- pgraft ctl switchover db-4 --yes");
 
     await release.upgrade("replicas: 3");
@@ -318,22 +342,13 @@ async function runNodeChangeSteps(step: Step, release: Release): Promise<void> {
     await release.upgrade("replicas: 4");
 
     await release.run("helm rollback db");
+    // This only brings values.yaml in line with the rollback, for later steps.
     await release.addValues("replicas: 3");
 
     assertEquals(await release.countNodes(), 3);
   });
 
   await step("no row was lost while scaling", () => release.assertNoRowLost());
-}
-
-/** Stops the application, takes a last backup, and deletes all of the release except its backups. */
-async function destroy(release: Release): Promise<void> {
-  await release.run("kubectl delete pod app; kubectl exec db-0 -- pgraft ctl backup create");
-  // Runs `helm uninstall`. That keeps the Secrets and the volumes, or else `kubectl get` would fail.
-  await release.run(`${docBlock("docs/start/kubernetes.md#uninstall")}
-    kubectl get secret db-cluster db-app; kubectl get pvc data-db-0 wal-db-0
-    kubectl delete pod -l app.kubernetes.io/instance=db --grace-period=1
-    kubectl delete secret db-cluster db-app; kubectl delete pvc -l app.kubernetes.io/instance=db`);
 }
 
 async function runRestoreSteps(step: Step, release: Release): Promise<void> {
@@ -368,42 +383,32 @@ async function runRestoreSteps(step: Step, release: Release): Promise<void> {
   });
 }
 
-containerTest(
-  "the chart keeps an application writing through a cluster's lifecycle",
-  KUBERNETES_PROGRAMS,
-  async (t) => {
-    await buildTestImage();
-    await using kube = await startKubernetes();
-    for (const name of ["pgraft:17", "pgraft:17-next"]) await kube.loadImage(TEST_IMAGE, name);
-    const release = new Release(kube);
-    const step: Step = async (name, run) => {
-      const hasPassed = await t.step(name, async () => void await run());
-      if (hasPassed) return;
-      throw new Error(
-        await release.run("kubectl get pods; kubectl logs -l app.kubernetes.io/instance=db --prefix --tail=40 || true"),
-      );
-    };
+function indent(yaml: string): string {
+  return yaml.replaceAll(/^(?=.)/gm, "    ");
+}
 
-    await runInstallationSteps(step, release);
-    await runUpgradeSteps(step, release);
-    await runNodeChangeSteps(step, release);
-    await runRestoreSteps(step, release);
-  },
-);
+/** Replaces the image and enables backups. The cluster's Secret is saved as db-cluster.yaml for later steps. */
+async function upgradeWithBackups(release: Release): Promise<void> {
+  await release.run(`kubectl create -f - <<'END'
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: { name: backups }
+spec: { accessModes: [ReadWriteMany], resources: { requests: { storage: 10Gi } } }
+END`);
+  // Five servers will share the three machines later, and the pods are replaced here anyway.
+  await release.upgrade(`backup: { repository: /backups, claimName: backups, settings: { keep_for: 30d } }
+spread: { machines: prefer }
+image: { tag: 17-next }`);
+  // Saves the Secret, and confirms to pgraft that its backup key is safe.
+  await release.run(docBlock("docs/start/kubernetes.md#keep-secret"));
+}
 
-containerTest("the plain manifest runs with manually created Secrets", KUBERNETES_PROGRAMS, async () => {
-  await buildTestImage();
-  await using kube = await startKubernetes();
-  await kube.loadImage(TEST_IMAGE, "pgraft:17");
-  const createSecrets = docBlock("docs/start/kubernetes.md#own-secrets");
-  // Applies the manifest and waits for its setup job. The pods request less CPU here, to fit on a test machine.
-  const applyManifest = docBlock("docs/start/kubernetes.md#manifest", {
-    "deploy/kubernetes/pgraft.yaml": "<(sed s/500m/100m/ deploy/kubernetes/pgraft.yaml)",
-  });
-
-  await kube.run(createSecrets + applyManifest);
-
-  const password = "PGPASSWORD=$(kubectl get secret db-app -o 'jsonpath={.data.password}' | base64 -d)";
-  const output = await kube.run(`kubectl exec db-0 -- env ${password} psql -h db-rw -U app -c 'create table t ()'`);
-  assertMatch(output, /CREATE TABLE/);
-});
+/** Stops the application, takes a last backup, and deletes all of the release except its backups. */
+async function destroy(release: Release): Promise<void> {
+  await release.run("kubectl delete pod app; kubectl exec db-0 -- pgraft ctl backup create");
+  // Runs `helm uninstall`. That keeps the Secrets and the volumes, or else `kubectl get` would fail.
+  await release.run(`${docBlock("docs/start/kubernetes.md#uninstall")}
+    kubectl get secret db-cluster db-app; kubectl get pvc data-db-0 wal-db-0
+    kubectl delete pod -l app.kubernetes.io/instance=db --grace-period=1
+    kubectl delete secret db-cluster db-app; kubectl delete pvc -l app.kubernetes.io/instance=db`);
+}

@@ -59,6 +59,7 @@ Deno.test("prepare-container on a volume of the official image", async (t) => {
   await using server = await SourceServer.start(ADDRESS.network, ADDRESS.hostByte, ADDRESS.port, SET_UP);
 
   await t.step("refuses a tablespace that would move", async () => {
+    // The tablespace is inside the data directory, so it would move with it.
     await server.run("install -d -o postgres pg/data/space");
     await server.query(`create tablespace space location '${server.dataDir}/space'`);
     await server.control("stop");
@@ -85,6 +86,7 @@ Deno.test("prepare-container on a volume of the official image", async (t) => {
   await t.step("with that consent, imports the settings from all of the server's files", async () => {
     const config = await prepare(server, { before: "export PGRAFT_EMPTY_UNLOGGED=true" });
 
+    // `SET_UP` has put these into postgresql.conf, its include more.conf, postgresql.auto.conf and pg_ident.conf.
     assertMatch(config, /^max_connections = 300$/m);
     // PostgreSQL reports the 2GB in megabytes.
     assertMatch(config, /^wal_keep_size = 2048$/m);
@@ -97,6 +99,7 @@ Deno.test("prepare-container on a volume of the official image", async (t) => {
 
     const config = await prepare(server);
 
+    // This is the value that the previous step has imported.
     assertMatch(config, /^max_connections = 300$/m);
   });
 });

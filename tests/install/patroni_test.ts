@@ -4,7 +4,8 @@
  * acknowledged.
  *
  * Each test runs one table of steps, in order, on a cluster of its own. `sh()` runs a script as root and rejects if it
- * fails. `docBlock()` returns a named code block of a guide, with the given texts replaced.
+ * fails. `operate()` runs one as the administrator of the first machine, and expects an exit code, by default 0.
+ * `docBlock()` returns a named code block of a guide, with the given texts replaced.
  *
  * @module
  */
@@ -61,64 +62,6 @@ const COMMAND_IS_KILLED = { script: "kill -KILL $PPID; exit", code: KILLED };
 const SOME_ROWS = 10;
 const COUNT_PATRONI_SLOTS = "select count(*) from pg_replication_slots where slot_name !~ '^pgraft_'";
 
-/** Runs a script as the administrator on the first machine, and expects the exit `code`. */
-async function operate({ machines: [{ name }] }: Site, script: string, code = 0): Promise<string> {
-  const ended = await tryTool(["podman", "exec", "-u", "admin", name, "sh", "-ec", `exec 2>&1\n${script}`]);
-  assertEquals(ended.code, code, ended.stdout);
-  return ended.stdout;
-}
-
-/** Runs the adoption with an ssh that has this fault when it is about to send `stage`. */
-function adoptWithFault(site: Site, stage: string, fault: { script: string; code: number }): Promise<string> {
-  return operate(site, `pgraft adopt --yes --ssh 'ssh-with-fault ${stage} "${fault.script}"'`, fault.code);
-}
-
-function onAll({ machines }: Pick<Site, "machines">, script: string): Promise<string[]> {
-  return Promise.all(machines.map((machine) => sh(machine, script)));
-}
-
-/** Identifies a file that a clone would recreate. A rewind is allowed: a busy machine may fail over at any time. */
-function inodesOf(machines: Site["machines"]): Promise<string[]> {
-  return onAll({ machines }, `cd ${PATRONI_DATA_DIR}; stat -c '%i %w %y' base/1/PG_VERSION; ls ..`);
-}
-
-/** Asserts that the ledger still writes, and that each of these machines has every acknowledged row. */
-async function assertNothingLost(site: Site, machines: readonly TestContainer[] = site.machines): Promise<void> {
-  const { ledger } = site;
-  await ledger.untilAcknowledged(SOME_ROWS, SETTLE_LIMITS.timeoutMs);
-  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
-  await untilOnePrimary(machines);
-  await Promise.all(machines.map((machine) =>
-    until(async () => {
-      const rows = new Set((await query(machine, `table ${LEDGER_TABLE}`)).split("\n"));
-      return acknowledged.every(({ writer, number }) => rows.has(`${writer}|${number}`)) || null;
-    }, { what: "each node has every acknowledged row", ...SETTLE_LIMITS })
-  ));
-}
-
-/** Asserts that Patroni manages the cluster as before, that pgraft has no configuration, and that no row is lost. */
-async function assertPatroniRuns(site: Site): Promise<void> {
-  const { service, file } = site.layout;
-  for (const machine of site.machines) {
-    assertEquals(await sh(machine, `systemctl is-active ${service}`), "active");
-    assertEquals(await sh(machine, `systemctl is-enabled ${service}`), "enabled");
-    assertEquals(await sh(machine, "ls /etc/pgraft"), "");
-  }
-
-  const members = await sh(site.machines[0], `patronictl -c ${file} list`);
-  assertMatch(members, /Leader/);
-  assertNotMatch(members, /Maintenance/);
-  await assertNothingLost(site);
-}
-
-/** Prints the longest gap between two acknowledged rows, of those from this index on. */
-function printDowntime({ ledger }: Site, firstRow: number): void {
-  const acknowledged = ledger.rows().slice(firstRow).filter(({ outcome }) => outcome === "acknowledged");
-  const times = acknowledged.map(({ endMs }) => endMs);
-  const downtimeMs = Math.max(...times.map((ms, index) => ms - (times[index - 1] ?? ms)));
-  print(`Writes stood still for ${Math.round(downtimeMs)} ms`);
-}
-
 /** What must be true after every completed adoption. */
 const ADOPTED_STEPS: Steps = {
   "the adoption has kept each machine's data files": async (site) => {
@@ -127,9 +70,11 @@ const ADOPTED_STEPS: Steps = {
   "the adoption has replaced Patroni's service with pgraft's": async (site) => {
     const states = await onAll(site, `systemctl is-enabled ${site.layout.service} pgraft`);
 
+    // The first line is the state of Patroni's service, and the second that of pgraft's.
     assertEquals(states, site.machines.map(() => "masked\nenabled"));
   },
   "the adoption has kept a parameter that was set through Patroni": async ({ machines }) => {
+    // Before the steps, `patronictl edit-config` has set this value.
     for (const machine of machines) assertEquals(await query(machine, "show work_mem"), "7MB");
   },
   "the adoption has dropped Patroni's slots": async ({ machines }) => {
@@ -146,22 +91,12 @@ const ADOPTED_STEPS: Steps = {
     );
   },
   "the adoption has kept a tag from Patroni's configuration": async (site) => {
+    // Each member's Patroni file has `tags: {clonefrom: true}`.
     assertMatch(await operate(site, "sudo pgraft ctl node tags 2"), /clonefrom\W+(true|yes)/);
   },
 };
 
-/** Reboots a machine without changing its address, and waits until pgraft runs again. */
-async function reboot(machine: TestContainer): Promise<void> {
-  const pgraftPid = (): Promise<string> => sh(machine, "systemctl show --value -p MainPID pgraft");
-  const before = await pgraftPid();
-  // This ends all processes, including its caller.
-  await sh(machine, "systemctl soft-reboot").catch(() => {});
-  await until(async () => {
-    const pid = await pgraftPid();
-    return (pid !== NOT_RUNNING && pid !== before) || null;
-  }, { what: "the machine is back", ...SETTLE_LIMITS });
-}
-
+/** Debian's layout has PostgreSQL's configuration in /etc, TLS, and synchronous commits. */
 const DEBIAN_STEPS: Steps = {
   "a dry run shows the plan": async (site) => {
     // Runs `pgraft adopt --dry-run`.
@@ -212,6 +147,7 @@ const DEBIAN_STEPS: Steps = {
   },
 };
 
+/** The plain layout has PostgreSQL's configuration in the data directory, and asynchronous replication. */
 const PLAIN_STEPS: Steps = {
   "a former primary that Patroni no longer lists aborts the adoption": async (site) => {
     const former = await untilOnePrimary(site.machines);
@@ -230,6 +166,7 @@ const PLAIN_STEPS: Steps = {
     await assertPatroniRuns(site);
   },
   "an unreachable Raft port is detected before anything changes": async (site) => {
+    // The other machines cannot reach a port on the loopback interface.
     const output = await operate(site, "pgraft adopt --yes --raft-listen 127.0.0.1:7400", FAILED);
 
     assertMatch(output, /open that port[^]*Nothing was changed/);
@@ -271,22 +208,23 @@ const PLAIN_STEPS: Steps = {
   },
 };
 
-/** Follows the guide: removes the lost machine from each remaining one's member list, and starts pgraft there. */
-async function startWithout(lost: TestContainer, remaining: readonly TestContainer[]): Promise<void> {
-  const file = "/etc/pgraft/pgraft.conf";
-  const lostAddress = await lost.address();
-  // Each entry is ID@ADDRESS:PORT, and all machines have the same list.
-  const line = await sh(present(remaining[0], "a machine"), `grep '^members *=' ${file}`);
-  const entries = line.match(/\d+@[\d.]+:\d+/g) ?? [];
-  const members = entries.filter((entry) => !entry.includes(`@${lostAddress}:`));
-  assertEquals(members.length, remaining.length);
+containerTest(
+  "a Patroni cluster with Debian's layout is adopted while clients write",
+  ["dpkg-deb"],
+  (t) => runOnPatroni(t, DEBIAN_LAYOUT, DEBIAN_STEPS),
+);
 
-  for (const machine of remaining) {
-    await sh(machine, `sed -i 's/^members *=.*/members = ${members.join(", ")}/' ${file}`);
-    // Enables and restarts pgraft's service.
-    await sh(machine, docBlock("docs/start/migrate.md#patroni-lost-start"));
-  }
-}
+containerTest(
+  "an interrupted adoption is undone or finished while clients write",
+  ["dpkg-deb"],
+  (t) => runOnPatroni(t, PLAIN_LAYOUT, PLAIN_STEPS),
+);
+
+containerTest(
+  "an adoption continues without a standby that is lost in its final step",
+  ["dpkg-deb"],
+  (t) => runOnPatroni(t, PLAIN_LAYOUT, createLostStandbySteps()),
+);
 
 /** Steps in which one standby is lost for good. It is never the first machine, which runs the commands. */
 function createLostStandbySteps(): Steps {
@@ -322,17 +260,6 @@ function createLostStandbySteps(): Steps {
   };
 }
 
-/** Changes a parameter through Patroni, so that the steps can see whether the adoption keeps it. */
-async function setWorkMem(machines: Site["machines"], primary: TestContainer, layout: PatroniLayout): Promise<void> {
-  await sh(primary, `patronictl -c ${layout.file} edit-config --force -p work_mem=7MB`);
-  for (const machine of machines) {
-    await until(async () => await query(machine, "show work_mem") === "7MB" || null, {
-      what: "Patroni has set work_mem",
-      ...SETTLE_LIMITS,
-    });
-  }
-}
-
 /** Starts a Patroni cluster with this layout and a writing ledger, and runs the steps until one fails. */
 async function runOnPatroni(t: Deno.TestContext, layout: PatroniLayout, steps: Steps): Promise<void> {
   await using packages = await createPackageFolder();
@@ -356,20 +283,101 @@ async function runOnPatroni(t: Deno.TestContext, layout: PatroniLayout, steps: S
   }
 }
 
-containerTest(
-  "a Patroni cluster with Debian's layout is adopted while clients write",
-  ["dpkg-deb"],
-  (t) => runOnPatroni(t, DEBIAN_LAYOUT, DEBIAN_STEPS),
-);
+/** Runs a script as the administrator on the first machine, and expects the exit `code`. */
+async function operate({ machines: [{ name }] }: Site, script: string, code = 0): Promise<string> {
+  const ended = await tryTool(["podman", "exec", "-u", "admin", name, "sh", "-ec", `exec 2>&1\n${script}`]);
+  assertEquals(ended.code, code, ended.stdout);
+  return ended.stdout;
+}
 
-containerTest(
-  "an interrupted adoption is undone or finished while clients write",
-  ["dpkg-deb"],
-  (t) => runOnPatroni(t, PLAIN_LAYOUT, PLAIN_STEPS),
-);
+/** Runs the adoption with an ssh that has this fault when it is about to send `stage`. */
+function adoptWithFault(site: Site, stage: string, fault: { script: string; code: number }): Promise<string> {
+  return operate(site, `pgraft adopt --yes --ssh 'ssh-with-fault ${stage} "${fault.script}"'`, fault.code);
+}
 
-containerTest(
-  "an adoption continues without a standby that is lost in its final step",
-  ["dpkg-deb"],
-  (t) => runOnPatroni(t, PLAIN_LAYOUT, createLostStandbySteps()),
-);
+function onAll({ machines }: Pick<Site, "machines">, script: string): Promise<string[]> {
+  return Promise.all(machines.map((machine) => sh(machine, script)));
+}
+
+/** Identifies a file that a clone would recreate. A rewind is allowed: a busy machine may fail over at any time. */
+function inodesOf(machines: Site["machines"]): Promise<string[]> {
+  return onAll({ machines }, `cd ${PATRONI_DATA_DIR}; stat -c '%i %w %y' base/1/PG_VERSION; ls ..`);
+}
+
+/** Asserts that the ledger still writes, and that each of these machines has every acknowledged row. */
+async function assertNothingLost(site: Site, machines: readonly TestContainer[] = site.machines): Promise<void> {
+  const { ledger } = site;
+  await ledger.untilAcknowledged(SOME_ROWS, SETTLE_LIMITS.timeoutMs);
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
+  await untilOnePrimary(machines);
+  await Promise.all(machines.map((machine) =>
+    until(async () => {
+      const rows = new Set((await query(machine, `table ${LEDGER_TABLE}`)).split("\n"));
+      return acknowledged.every(({ writer, number }) => rows.has(`${writer}|${number}`)) || null;
+    }, { what: "each node has every acknowledged row", ...SETTLE_LIMITS })
+  ));
+}
+
+/** Asserts that Patroni manages the cluster as before, that pgraft has no configuration, and that no row is lost. */
+async function assertPatroniRuns(site: Site): Promise<void> {
+  const { service, file } = site.layout;
+  for (const machine of site.machines) {
+    assertEquals(await sh(machine, `systemctl is-active ${service}`), "active");
+    assertEquals(await sh(machine, `systemctl is-enabled ${service}`), "enabled");
+    assertEquals(await sh(machine, "ls /etc/pgraft"), "");
+  }
+
+  const members = await sh(site.machines[0], `patronictl -c ${file} list`);
+  assertMatch(members, /Leader/);
+  // patronictl shows "Maintenance mode" while a cluster is paused.
+  assertNotMatch(members, /Maintenance/);
+  await assertNothingLost(site);
+}
+
+/** Prints the longest gap between two acknowledged rows, of those from this index on. */
+function printDowntime({ ledger }: Site, firstRow: number): void {
+  const acknowledged = ledger.rows().slice(firstRow).filter(({ outcome }) => outcome === "acknowledged");
+  const times = acknowledged.map(({ endMs }) => endMs);
+  const downtimeMs = Math.max(...times.map((ms, index) => ms - (times[index - 1] ?? ms)));
+  print(`Writes stood still for ${Math.round(downtimeMs)} ms`);
+}
+
+/** Reboots a machine without changing its address, and waits until pgraft runs again. */
+async function reboot(machine: TestContainer): Promise<void> {
+  const pgraftPid = (): Promise<string> => sh(machine, "systemctl show --value -p MainPID pgraft");
+  const before = await pgraftPid();
+  // This ends all processes, including its caller.
+  await sh(machine, "systemctl soft-reboot").catch(() => {});
+  await until(async () => {
+    const pid = await pgraftPid();
+    return (pid !== NOT_RUNNING && pid !== before) || null;
+  }, { what: "the machine is back", ...SETTLE_LIMITS });
+}
+
+/** Follows the guide: removes the lost machine from each remaining one's member list, and starts pgraft there. */
+async function startWithout(lost: TestContainer, remaining: readonly TestContainer[]): Promise<void> {
+  const file = "/etc/pgraft/pgraft.conf";
+  const lostAddress = await lost.address();
+  // Each entry is ID@ADDRESS:PORT, and all machines have the same list.
+  const line = await sh(present(remaining[0], "a machine"), `grep '^members *=' ${file}`);
+  const entries = line.match(/\d+@[\d.]+:\d+/g) ?? [];
+  const members = entries.filter((entry) => !entry.includes(`@${lostAddress}:`));
+  assertEquals(members.length, remaining.length);
+
+  for (const machine of remaining) {
+    await sh(machine, `sed -i 's/^members *=.*/members = ${members.join(", ")}/' ${file}`);
+    // Enables and restarts pgraft's service.
+    await sh(machine, docBlock("docs/start/migrate.md#patroni-lost-start"));
+  }
+}
+
+/** Changes a parameter through Patroni, so that the steps can see whether the adoption keeps it. */
+async function setWorkMem(machines: Site["machines"], primary: TestContainer, layout: PatroniLayout): Promise<void> {
+  await sh(primary, `patronictl -c ${layout.file} edit-config --force -p work_mem=7MB`);
+  for (const machine of machines) {
+    await until(async () => await query(machine, "show work_mem") === "7MB" || null, {
+      what: "Patroni has set work_mem",
+      ...SETTLE_LIMITS,
+    });
+  }
+}

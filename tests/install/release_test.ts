@@ -37,6 +37,7 @@ containerTest("a rehearsed release", ["npm", "dpkg-deb", "git", "rpmbuild"], asy
     // Runs `sha256sum --check`, which prints "FILE: OK" for each file.
     const report = await runInOutput(docBlock("docs/releasing.md#verify"));
 
+    // The SBOM is the JSON file, and the npm package is the tarball.
     const verifiedExtensions = report.match(/\w+(?=: OK)/g);
     assertEquals(verifiedExtensions, ["json", "tgz", "rpm", "deb"]);
   });

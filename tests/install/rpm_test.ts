@@ -14,7 +14,8 @@ import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { bootThreeMachines, retryOnMachine as retry, runOnMachine as sh } from "./systemd_machines.ts";
 
 /**
- * Debian's build finds its libraries beside its programs. Its share directory is compiled in, so that becomes a link.
+ * Installs PostgreSQL in PGDG's /usr/pgsql-17, and then the RPM. Debian's build finds its libraries beside its
+ * programs. Its share directory is compiled in, so that becomes a link.
  */
 const INSTALL = `
 apt-get install -y rpm postgresql-common
@@ -28,61 +29,6 @@ rpm --install --nodeps pgraft-*.rpm`;
 
 /** Succeeds once the cluster tolerates the loss of a node. */
 const IS_FAULT_TOLERANT = "pgraft ctl status | grep 'Survives the loss of one'";
-
-async function runPackageSteps(t: Deno.TestContext, machine: TestContainer): Promise<void> {
-  const files = (await sh(machine, "rpm -ql pgraft")).split("\n");
-
-  await t.step("the package has the programs, the services and the extension", () => {
-    const expected = [
-      "/usr/bin/pgraft",
-      // These two are pgraft under the names of the older cluster manager that it replaces.
-      "/usr/bin/ramctrl",
-      "/usr/bin/ramd",
-      "/usr/lib/systemd/system/pgraft.service",
-      "/usr/lib/systemd/system/pgraft-router.service",
-      "/usr/pgsql-17/share/extension/pgraft.control",
-    ];
-
-    assertEquals(expected.filter((path) => !files.includes(path)), []);
-  });
-
-  await t.step("the package owns no directory of the package filesystem, which would be a conflict", () => {
-    assertEquals(["/usr", "/usr/bin", "/usr/lib"].filter((path) => files.includes(path)), []);
-  });
-
-  await t.step("the package requires only base packages", async () => {
-    const requirements = await sh(machine, "rpm -qR pgraft | grep -v ^rpmlib | uniq");
-
-    assertEquals(
-      requirements.split("\n"),
-      ["/bin/sh", "coreutils", "glibc >= 2.27", "libgcc", "libssl.so.3()(64bit)", "shadow-utils", "util-linux"],
-    );
-  });
-
-  await t.step("the installation creates the router's user", async () => {
-    await sh(machine, "id pgraft-router");
-  });
-
-  await t.step("the installation enables no service", async () => {
-    assertEquals(await sh(machine, "systemctl is-enabled pgraft pgraft-router || true"), "disabled\ndisabled");
-  });
-}
-
-/** Follows the README: `pgraft init` on the first machine prints a token, with which each other machine joins. */
-async function formCluster(first: TestContainer, others: readonly TestContainer[]): Promise<void> {
-  const output = await sh(first, docBlock("README.md#first", { "10.0.0.1": await first.address() }));
-  const tokens = output.match(/pgraft_join_\S+/g) ?? [];
-  for (const [index, machine] of others.entries()) {
-    await sh(machine, docBlock("README.md#join", { TOKEN: tokens[index] ?? "" }));
-  }
-}
-
-async function pidsOn(machine: TestContainer): Promise<{ pgraft: string; postmaster: string }> {
-  return {
-    pgraft: await sh(machine, "systemctl show pgraft --value -p MainPID"),
-    postmaster: await sh(machine, "head -1 /var/lib/pgraft/pg/postmaster.pid"),
-  };
-}
 
 containerTest("the RPM runs a cluster on PGDG's directory layout", ["rpmbuild"], async (t) => {
   await using packages = await createPackageFolder();
@@ -129,3 +75,58 @@ containerTest("the RPM runs a cluster on PGDG's directory layout", ["rpmbuild"],
     await sh(second, "ls /var/lib/pgraft/pg/PG_VERSION /etc/pgraft/pgraft.conf");
   });
 });
+
+async function runPackageSteps(t: Deno.TestContext, machine: TestContainer): Promise<void> {
+  const files = (await sh(machine, "rpm -ql pgraft")).split("\n");
+
+  await t.step("the package has the programs, the services and the extension", () => {
+    const expected = [
+      "/usr/bin/pgraft",
+      // These two are pgraft under the names of the older cluster manager that it replaces.
+      "/usr/bin/ramctrl",
+      "/usr/bin/ramd",
+      "/usr/lib/systemd/system/pgraft.service",
+      "/usr/lib/systemd/system/pgraft-router.service",
+      "/usr/pgsql-17/share/extension/pgraft.control",
+    ];
+
+    assertEquals(expected.filter((path) => !files.includes(path)), []);
+  });
+
+  await t.step("the package owns no system directory, which would conflict with the RPM named filesystem", () => {
+    assertEquals(["/usr", "/usr/bin", "/usr/lib"].filter((path) => files.includes(path)), []);
+  });
+
+  await t.step("the package requires only base packages", async () => {
+    const requirements = await sh(machine, "rpm -qR pgraft | grep -v ^rpmlib | uniq");
+
+    assertEquals(
+      requirements.split("\n"),
+      ["/bin/sh", "coreutils", "glibc >= 2.27", "libgcc", "libssl.so.3()(64bit)", "shadow-utils", "util-linux"],
+    );
+  });
+
+  await t.step("the installation creates the router's user", async () => {
+    await sh(machine, "id pgraft-router");
+  });
+
+  await t.step("the installation enables no service", async () => {
+    assertEquals(await sh(machine, "systemctl is-enabled pgraft pgraft-router || true"), "disabled\ndisabled");
+  });
+}
+
+/** Follows the README: `pgraft init` on the first machine prints a token, with which each other machine joins. */
+async function formCluster(first: TestContainer, others: readonly TestContainer[]): Promise<void> {
+  const output = await sh(first, docBlock("README.md#first", { "10.0.0.1": await first.address() }));
+  const tokens = output.match(/pgraft_join_\S+/g) ?? [];
+  for (const [index, machine] of others.entries()) {
+    await sh(machine, docBlock("README.md#join", { TOKEN: tokens[index] ?? "" }));
+  }
+}
+
+async function pidsOn(machine: TestContainer): Promise<{ pgraft: string; postmaster: string }> {
+  return {
+    pgraft: await sh(machine, "systemctl show pgraft --value -p MainPID"),
+    postmaster: await sh(machine, "head -1 /var/lib/pgraft/pg/postmaster.pid"),
+  };
+}

@@ -41,6 +41,60 @@ interface Deployment {
   readonly stop: string;
 }
 
+containerTest("with Compose, an application with a sidecar router", DOCKER_PROGRAMS, async (t) => {
+  await buildApplicationImage();
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(freePort()), UI_PORT: String(freePort()) });
+  const deployment = await deployWithCompose(shell);
+
+  await t.step("writes through a switchover without an error", () => writesThroughSwitchover(deployment));
+
+  await t.step("writes again after the router has restarted", async () => {
+    await shell.run("docker compose restart --no-deps app-router");
+
+    await untilWritesAgain(deployment);
+  });
+
+  await t.step("can still write during its shutdown", () => writesWhileStopping(deployment));
+});
+
+containerTest("on Kubernetes, an application with a sidecar router", KUBERNETES_PROGRAMS, async (t) => {
+  await buildApplicationImage();
+  await buildTestImage();
+  await using kube = await startKubernetes();
+  const deployment = await deployOnKubernetes(kube);
+
+  await t.step("writes through a switchover without an error", () => writesThroughSwitchover(deployment));
+
+  await t.step("has needed no restart of either container", async () => {
+    assertEquals(await kube.run("kubectl get pod app -o 'jsonpath={..restartCount}'"), "0 0");
+  });
+
+  await t.step("can still write during its shutdown", () => writesWhileStopping(deployment));
+});
+
+async function writesThroughSwitchover(deployment: Deployment): Promise<void> {
+  const { run, ctl, logs } = deployment;
+  await untilWritesAgain(deployment);
+
+  await run(`${ctl} switchover --yes`);
+
+  await untilWritesAgain(deployment);
+  // Each line is "ok SERVER" or an error, so only one for the old primary and one for the new may remain.
+  const distinctLines = new Set((await run(logs)).split("\n"));
+  assertMatch([...distinctLines].join("\n"), /^ok \S+\nok \S+$/, "It must write to two servers, without an error");
+}
+
+/** The application's last row has the stage 'stopping'. It arrives only if the router outlives the application. */
+async function writesWhileStopping({ run, ctl, stop }: Deployment): Promise<void> {
+  const countLastRows =
+    `${ctl} sql query -d app "select 'rows: ' || count(*) from public.writes where stage = 'stopping'"`;
+  assertMatch(await run(countLastRows), /rows: 0/);
+
+  await run(stop);
+
+  assertMatch(await run(countLastRows), /rows: 1/);
+}
+
 async function buildApplicationImage(): Promise<void> {
   const recipe = `FROM ${await ensureBaseImage()} AS packages
     RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates npm
@@ -65,27 +119,6 @@ async function untilWritesAgain(deployment: Deployment): Promise<void> {
   const count = `$(${deployment.logs} | grep -c ^ok || true)`;
   const before = await deployment.run(`echo ${count}`);
   await retry(deployment, `test ${count} -gt $((${before} + 3))`);
-}
-
-async function writesThroughSwitchover(deployment: Deployment): Promise<void> {
-  const { run, ctl, logs } = deployment;
-  await untilWritesAgain(deployment);
-
-  await run(`${ctl} switchover --yes`);
-
-  await untilWritesAgain(deployment);
-  const distinctLines = new Set((await run(logs)).split("\n"));
-  assertMatch([...distinctLines].join("\n"), /^ok \S+\nok \S+$/, "It must write to two servers, without an error");
-}
-
-async function writesWhileStopping({ run, ctl, stop }: Deployment): Promise<void> {
-  const countLastRows =
-    `${ctl} sql query -d app "select 'rows: ' || count(*) from public.writes where stage = 'stopping'"`;
-  assertMatch(await run(countLastRows), /rows: 0/);
-
-  await run(stop);
-
-  assertMatch(await run(countLastRows), /rows: 1/);
 }
 
 /** Starts a cluster of three, and the application with the guide's Compose recipe. */
@@ -127,22 +160,6 @@ async function deployWithCompose(shell: DockerShell): Promise<Deployment> {
   };
 }
 
-containerTest("with Compose, an application with a sidecar router", DOCKER_PROGRAMS, async (t) => {
-  await buildApplicationImage();
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(freePort()), UI_PORT: String(freePort()) });
-  const deployment = await deployWithCompose(shell);
-
-  await t.step("writes through a switchover without an error", () => writesThroughSwitchover(deployment));
-
-  await t.step("writes again after the router has restarted", async () => {
-    await shell.run("docker compose restart --no-deps app-router");
-
-    await untilWritesAgain(deployment);
-  });
-
-  await t.step("can still write during its shutdown", () => writesWhileStopping(deployment));
-});
-
 /** Installs the chart without its own routers, and starts the application with the guide's pod specification. */
 async function deployOnKubernetes(kube: Kubernetes): Promise<Deployment> {
   await kube.loadImage(TEST_IMAGE, "pgraft:17");
@@ -178,18 +195,3 @@ ${indentedPodSpec}END
 
   return { run: kube.run, ctl, logs: "kubectl logs app -c app", stop: "kubectl delete pod app" };
 }
-
-containerTest("on Kubernetes, an application with a sidecar router", KUBERNETES_PROGRAMS, async (t) => {
-  await buildApplicationImage();
-  await buildTestImage();
-  await using kube = await startKubernetes();
-  const deployment = await deployOnKubernetes(kube);
-
-  await t.step("writes through a switchover without an error", () => writesThroughSwitchover(deployment));
-
-  await t.step("has needed no restart of either container", async () => {
-    assertEquals(await kube.run("kubectl get pod app -o 'jsonpath={..restartCount}'"), "0 0");
-  });
-
-  await t.step("can still write during its shutdown", () => writesWhileStopping(deployment));
-});
