@@ -1,3 +1,9 @@
+/**
+ * Tests `open()`, which logs in to a PostgreSQL instance within a deadline. `kit.primary()` starts a real server, and
+ * `waitUntil()` fails if its condition does not come true within `LIMIT_MS`.
+ *
+ * @module
+ */
 import type { Instance } from "../../pg/instance/mod.ts";
 import { LIMIT_MS, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
 

@@ -2,6 +2,9 @@
  * Tests `adopt()`, which takes over a stopped database that pgraft has not created, and its preflight check,
  * `listAdoptionProblems()`. In these tests, such a "foreign" database has the superuser `boss` and `work_mem = 7MB`.
  *
+ * `kit.make()` creates pgraft's handle for the data directory of that name, without touching it. So a second call with
+ * the name "a" gives the same database other options. An adoption ends by creating standby.signal.
+ *
  * @module
  */
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
@@ -27,73 +30,8 @@ const ORIGINAL_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 /** These would prevent replication or block commits. They are no obstacle, because the adoption overrides them. */
 const OVERRIDDEN_SETTINGS = ["wal_level = minimal", "max_wal_senders = 0", "synchronous_standby_names = 'former'"];
 
-async function runProgram(server: TestInstance, program: string, args: readonly string[]): Promise<void> {
-  const { binaries } = server.options;
-  const result = await runCommand(join(binaries.dir, program), args, { timeoutMs: LIMIT_MS });
-  if (result.code !== 0) throw new Error(`${program}: ${result.stderr}`);
-}
-
-/** Creates a stopped database named "a" with plain initdb. `settings` are further lines of its postgresql.conf. */
-async function createForeignDatabase(kit: InstanceKit, settings: readonly string[] = []): Promise<TestInstance> {
-  const server = await kit.make("a", { superuser: "boss" });
-  const { dataDir } = server;
-  await Deno.mkdir(dataDir, { mode: 0o700 });
-  await runProgram(server, "initdb", ["-D", dataDir, "-U", "boss", "-A", "trust", "--no-sync"]);
-  await Deno.writeTextFile(join(dataDir, "pg_hba.conf"), ORIGINAL_HBA);
-  const conf = join(dataDir, "postgresql.conf");
-  const text = ["work_mem = 7MB", ...settings].join("\n");
-  await Deno.writeTextFile(conf, `${text}\n`, { append: true });
-  return server;
-}
-
-/** Starts the server with pg_ctl, as an operator would. */
-async function startByHand(server: TestInstance): Promise<void> {
-  const { dataDir, port } = server;
-  const serverOptions = `-p ${port} -c listen_addresses= -k ${dataDir}`;
-  const log = join(dataDir, "by_hand.log");
-  await runProgram(server, "pg_ctl", ["-D", dataDir, "-w", "-o", serverOptions, "-l", log, "start"]);
-}
-
-/** Lists all files with their sizes and modification times, to show that nothing has changed. */
-async function snapshotOf(directory: string): Promise<string[]> {
-  const entries: string[] = [];
-  for await (const { name, isFile, isDirectory } of Deno.readDir(directory)) {
-    const path = join(directory, name);
-    const { size, mtime } = await Deno.lstat(path);
-    if (isFile) entries.push(`${path} ${size} ${mtime?.getTime()}`);
-    else if (isDirectory) entries.push(...await snapshotOf(path));
-  }
-  return entries.sort();
-}
-
-/** Runs statements on a stopped database, in single-user mode. */
-async function runOffline({ options, dataDir }: TestInstance, ...statements: string[]): Promise<string> {
-  const { stdout } = await runSingleUserMode(options.binaries, dataDir, statements, options.parameters);
-  return stdout;
-}
-
 function adopt({ instance }: TestInstance): Promise<void> {
   return instance.bootstrap.adopt({ resumes: false });
-}
-
-/** Starts an adopted database as pgraft does: as a standby without an upstream. */
-async function start({ instance }: TestInstance): Promise<void> {
-  await instance.files.render(STANDALONE);
-  await instance.start();
-}
-
-/** Adopts a database whose settings do not allow replication, with a crash before the adoption has finished. */
-async function adoptWithCrash(kit: InstanceKit): Promise<TestInstance> {
-  const server = await createForeignDatabase(kit, OVERRIDDEN_SETTINGS);
-  await adopt(server);
-
-  // A crash leaves a data directory that is not shut down cleanly, and has no standby.signal yet.
-  await Deno.remove(join(server.dataDir, "standby.signal"));
-  await startByHand(server);
-  await server.instance.stop("immediate");
-
-  await server.instance.bootstrap.adopt({ resumes: true });
-  return server;
 }
 
 Deno.test("listAdoptionProblems() accepts a suitable database without changing a file", () =>
@@ -140,6 +78,7 @@ Deno.test("a resumed adoption keeps the backups of the original configuration fi
   withInstances(async (kit) => {
     const { dataDir } = await adoptWithCrash(kit);
 
+    // The second attempt has found pgraft's files, and must not have saved them over the originals.
     assertEquals(await Deno.readTextFile(join(dataDir, "pg_hba.conf.before-pgraft")), ORIGINAL_HBA);
     assertMatch(await Deno.readTextFile(join(dataDir, "postgresql.conf.before-pgraft")), /names = 'former'/);
   }));
@@ -160,7 +99,7 @@ Deno.test("an adopted database that is promoted", (t) =>
     const server = await adoptWithCrash(kit);
     const { instance } = server;
     await start(server);
-    // As a node does before a promotion, this chooses the next timeline.
+    // As a node does before a promotion, this makes PostgreSQL choose the next timeline.
     await instance.wal.createFillerHistory(await instance.wal.newestTimeline() + 1);
     await instance.promote({ timeoutMs: LIMIT_MS });
 
@@ -173,6 +112,7 @@ Deno.test("an adopted database that is promoted", (t) =>
     });
 
     await t.step("has its wal_level raised for replication", async () => {
+      // `OVERRIDDEN_SETTINGS` had it at minimal.
       assertEquals(await instance.query("show wal_level"), [{ wal_level: "replica" }]);
     });
 
@@ -185,21 +125,12 @@ Deno.test("an adopted database that is promoted", (t) =>
     });
 
     await t.step("commits without waiting for its former synchronous standby", async () => {
+      // With the original synchronous_standby_names = 'former', this would never return.
       await writeRow(server, 1);
 
       assertEquals(await readRows(server), [1]);
     });
   }));
-
-/** Asserts that the preflight check and adopt() both report the problem, and that the adoption has not begun. */
-async function assertRefused(server: TestInstance, problem: RegExp): Promise<void> {
-  const problems = await listAdoptionProblems(server.options) ?? [];
-  const error = await assertRejects(() => adopt(server), InstanceError);
-
-  assertMatch(problems.join("; "), problem);
-  assertMatch(error.message, problem);
-  assertEquals(await pathExists(join(server.dataDir, "pg_hba.conf.before-pgraft")), false);
-}
 
 Deno.test("adopt() refuses a running server", () =>
   withInstances(async (kit) => {
@@ -331,3 +262,78 @@ Deno.test("adopt() keeps commit timestamps that were enabled only on the server'
     );
     assertMatch(output, /found = "t"/);
   }));
+
+async function runProgram(server: TestInstance, program: string, args: readonly string[]): Promise<void> {
+  const { binaries } = server.options;
+  const result = await runCommand(join(binaries.dir, program), args, { timeoutMs: LIMIT_MS });
+  if (result.code !== 0) throw new Error(`${program}: ${result.stderr}`);
+}
+
+/** Creates a stopped database named "a" with plain initdb. `settings` are further lines of its postgresql.conf. */
+async function createForeignDatabase(kit: InstanceKit, settings: readonly string[] = []): Promise<TestInstance> {
+  const server = await kit.make("a", { superuser: "boss" });
+  const { dataDir } = server;
+  await Deno.mkdir(dataDir, { mode: 0o700 });
+  await runProgram(server, "initdb", ["-D", dataDir, "-U", "boss", "-A", "trust", "--no-sync"]);
+  await Deno.writeTextFile(join(dataDir, "pg_hba.conf"), ORIGINAL_HBA);
+  const conf = join(dataDir, "postgresql.conf");
+  const text = ["work_mem = 7MB", ...settings].join("\n");
+  await Deno.writeTextFile(conf, `${text}\n`, { append: true });
+  return server;
+}
+
+/** Starts the server with pg_ctl, as an operator would. */
+async function startByHand(server: TestInstance): Promise<void> {
+  const { dataDir, port } = server;
+  const serverOptions = `-p ${port} -c listen_addresses= -k ${dataDir}`;
+  const log = join(dataDir, "by_hand.log");
+  await runProgram(server, "pg_ctl", ["-D", dataDir, "-w", "-o", serverOptions, "-l", log, "start"]);
+}
+
+/** Lists all files with their sizes and modification times, to show that nothing has changed. */
+async function snapshotOf(directory: string): Promise<string[]> {
+  const entries: string[] = [];
+  for await (const { name, isFile, isDirectory } of Deno.readDir(directory)) {
+    const path = join(directory, name);
+    const { size, mtime } = await Deno.lstat(path);
+    if (isFile) entries.push(`${path} ${size} ${mtime?.getTime()}`);
+    else if (isDirectory) entries.push(...await snapshotOf(path));
+  }
+  return entries.sort();
+}
+
+/** Runs statements on a stopped database, in single-user mode. */
+async function runOffline({ options, dataDir }: TestInstance, ...statements: string[]): Promise<string> {
+  const { stdout } = await runSingleUserMode(options.binaries, dataDir, statements, options.parameters);
+  return stdout;
+}
+
+/** Starts an adopted database as pgraft does: as a standby without an upstream. */
+async function start({ instance }: TestInstance): Promise<void> {
+  await instance.files.render(STANDALONE);
+  await instance.start();
+}
+
+/** Adopts a database whose settings do not allow replication, with a crash before the adoption has finished. */
+async function adoptWithCrash(kit: InstanceKit): Promise<TestInstance> {
+  const server = await createForeignDatabase(kit, OVERRIDDEN_SETTINGS);
+  await adopt(server);
+
+  // A crash leaves a data directory that is not shut down cleanly, and has no standby.signal yet.
+  await Deno.remove(join(server.dataDir, "standby.signal"));
+  await startByHand(server);
+  await server.instance.stop("immediate");
+
+  await server.instance.bootstrap.adopt({ resumes: true });
+  return server;
+}
+
+/** Asserts that the preflight check and adopt() both report the problem, and that the adoption has not begun. */
+async function assertRefused(server: TestInstance, problem: RegExp): Promise<void> {
+  const problems = await listAdoptionProblems(server.options) ?? [];
+  const error = await assertRejects(() => adopt(server), InstanceError);
+
+  assertMatch(problems.join("; "), problem);
+  assertMatch(error.message, problem);
+  assertEquals(await pathExists(join(server.dataDir, "pg_hba.conf.before-pgraft")), false);
+}

@@ -4,7 +4,8 @@
  * The source sends frames: `begin` with the "plan" that lists its files, `blocks` for each batch of file content,
  * `wal`, and `end`. A "link" sits between the source and the receiver, and lets a test act at a frame, rewrite it, or
  * cut the stream. The receiver writes to a staging directory, which replaces its data directory at the end.
- * `writeRow()` and `readRows()` use a table of integers.
+ * `writeRow()` and `readRows()` use a table of integers. `kit.primary()` and `kit.standby()` start real servers, and
+ * `kit.make()` creates an instance without a data directory.
  *
  * @module
  */
@@ -42,75 +43,9 @@ async function clone(target: TestInstance, source: TestInstance, link?: Link): P
   await target.instance.rejoin.clone(cloneFrom(source, link));
 }
 
-/** Starts a clone without an upstream, so that it has only the WAL that came with its backup. */
-async function startAlone({ instance }: TestInstance): Promise<void> {
-  await instance.files.render(STANDALONE);
-  await instance.start();
-}
-
-async function startStreaming(standby: TestInstance, primary: TestInstance): Promise<void> {
-  await standby.instance.files.render(following(primary, "b"));
-  await standby.instance.start();
-  await waitUntil("the standby streams", () => isStreaming(standby));
-  await waitUntil("the standby has caught up", () => hasReplayedAll(standby, primary));
-}
-
-async function stopStreaming(standby: TestInstance): Promise<void> {
-  await standby.instance.files.render(STANDALONE);
-  await standby.instance.reload();
-  await waitUntil("the standby has stopped streaming", async () => !await isStreaming(standby));
-}
-
-/** Writes a row, and completes its WAL segment. */
-async function writeSegment(primary: TestInstance, id: number): Promise<void> {
-  await writeRow(primary, id);
-  await primary.instance.query("select pg_switch_wal()");
-}
-
-/** Waits until no backup holds a session or a temporary slot on the source. */
-function untilBackupsAreReleased({ instance }: TestInstance): Promise<void> {
-  return waitUntil("the source has released its backups", async () => {
-    const held = await instance.query(`
-      select from pg_replication_slots where temporary
-      union all
-      select from pg_stat_activity where query ~ 'backup_st|start_backup' and pid <> pg_backend_pid()`);
-    return held.length === 0;
-  });
-}
-
-/** PostgreSQL cannot start from a directory without pg_control. */
-async function assertStagingCannotStart({ instance }: TestInstance): Promise<void> {
-  assert(!await pathExists(join(instance.data.staging, "global/pg_control")));
-}
-
-/** A link that runs `event` before it passes on a frame of this type. */
-function atFrame(type: SourceMessage["type"], event: () => Promise<void>): Link {
-  return rewriting(async (frame) => {
-    if (frame.header.type === type) await event();
-    return frame;
-  });
-}
-
-/** Clones a primary that has the row 1, and writes the rows 2 to 4 during the backup, each in its own WAL segment. */
-async function cloneBusyPrimary(kit: InstanceKit): Promise<{ source: TestInstance; target: TestInstance }> {
-  const source = await kit.primary("a");
-  await writeRow(source, 1);
-  await source.instance.query("create unlogged table public.gone (id int)");
-  await source.instance.query("insert into public.gone values (1)");
-  await source.instance.slots.setSlots(["pgraft_b"]);
-  const target = await kit.make("b");
-
-  const unwritten = [2, 3, 4];
-  const writing = atFrame("blocks", async () => {
-    for (const id of unwritten.splice(0)) await writeSegment(source, id);
-  });
-  await clone(target, source, writing);
-  assertEquals(unwritten, []);
-  return { source, target };
-}
-
 Deno.test("a clone includes the WAL that was written during the backup", () =>
   withInstances(async (kit) => {
+    // The source has the row 1, and writes the rows 2 to 4 during the backup.
     const { target } = await cloneBusyPrimary(kit);
 
     await startAlone(target);
@@ -120,6 +55,7 @@ Deno.test("a clone includes the WAL that was written during the backup", () =>
 
 Deno.test("a clone can stream from where its backup ended", () =>
   withInstances(async (kit) => {
+    // The backup ends with the row 4.
     const { source, target } = await cloneBusyPrimary(kit);
     await startAlone(target);
     await target.instance.stop("fast");
@@ -191,6 +127,7 @@ Deno.test("a clone of a standby that replays WAL during the backup", (t) =>
     await t.step("becomes consistent by itself, with the primary's first rows", async () => {
       await startAlone(target);
 
+      // How many rows it has depends on where the backup has ended.
       const rows = await readRows(target);
       const primaryRows = await readRows(primary);
       assert(rows.length > 0);
@@ -221,6 +158,7 @@ Deno.test("a clone fails without leaving data if the session that started its ba
     const source = await kit.primary("a");
     const target = await kit.make("b");
     const terminating = atFrame("begin", async () => {
+      // The session that has started the backup is the one that holds its temporary slot.
       await source.instance.query("select pg_terminate_backend(active_pid) from pg_replication_slots where temporary");
       await untilBackupsAreReleased(source);
     });
@@ -251,7 +189,7 @@ Deno.test("a clone whose source is promoted reports the new timeline, and not a 
     assertMatch(error.message, /has switched timelines/);
   }));
 
-/** A frame begins with 8 bytes of lengths, followed by its header and its data. */
+/** A frame begins with 8 bytes of lengths, followed by its header and its data. `cutAt()` passes so many bytes. */
 const BROKEN_LINKS: Readonly<Record<string, Link>> = {
   "before the first byte": cutAt(0),
   "after the first byte": cutAt(1),
@@ -290,13 +228,6 @@ interface ForgedPlan {
   readonly fileBytes?: number;
 }
 
-/** A link that replaces the source's plan, which is one line of JSON for the layout, and one for each batch. */
-function withPlan({ layout = {}, path = "a", offset = 0, fileBytes = 1 }: ForgedPlan): Link {
-  const lines = [{ directories: [], tablespaces: [], sparseFiles: [], ...layout }, [[path, offset, fileBytes]]];
-  const data = new TextEncoder().encode(lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
-  return rewriting(({ header }) => ({ header, data }));
-}
-
 Deno.test("clone() rejects a plan", (t) =>
   withInstances(async (kit) => {
     const source = await kit.primary("a");
@@ -325,6 +256,7 @@ Deno.test("clone() rejects a plan", (t) =>
     });
 
     await t.step("with an offset that is negative, unaligned, or beyond the end of the file", async () => {
+      // An offset must be a multiple of the batch size. 2 ** 30 is one, but the file has only 9 bytes.
       for (const offset of [-1, 1, 2 ** 30]) await assertRejected({ offset, fileBytes: 9 }, NOT_VALID);
     });
   }));
@@ -346,6 +278,7 @@ const FORGED_FRAMES: readonly ForgedFrame[] = [
   },
   { name: "has another major version", type: "begin", changes: { major: 9 }, message: "Use the same major version" },
   { name: "reports a failure", type: "begin", changes: { type: "failed", why: "why not" }, message: "why not" },
+  // A batch is identified by the offset of its line in the plan, and no line starts at byte 1.
   { name: "sends a batch that was not requested", type: "blocks", changes: { batch: 1 }, message: UNEXPECTED_FRAME },
   { name: "ends before its blocks", type: "blocks", changes: { type: "end" }, message: UNEXPECTED_FRAME },
   { name: "omits a batch's files", type: "blocks", changes: { ranges: [] }, message: "do not match the list of files" },
@@ -372,3 +305,77 @@ Deno.test("clone() fails without leaving data", (t) =>
       });
     }
   }));
+
+/** Starts a clone without an upstream, so that it has only the WAL that came with its backup. */
+async function startAlone({ instance }: TestInstance): Promise<void> {
+  await instance.files.render(STANDALONE);
+  await instance.start();
+}
+
+async function startStreaming(standby: TestInstance, primary: TestInstance): Promise<void> {
+  await standby.instance.files.render(following(primary, "b"));
+  await standby.instance.start();
+  await waitUntil("the standby streams", () => isStreaming(standby));
+  await waitUntil("the standby has caught up", () => hasReplayedAll(standby, primary));
+}
+
+async function stopStreaming(standby: TestInstance): Promise<void> {
+  await standby.instance.files.render(STANDALONE);
+  await standby.instance.reload();
+  await waitUntil("the standby has stopped streaming", async () => !await isStreaming(standby));
+}
+
+/** Writes a row, and completes its WAL segment. */
+async function writeSegment(primary: TestInstance, id: number): Promise<void> {
+  await writeRow(primary, id);
+  await primary.instance.query("select pg_switch_wal()");
+}
+
+/** Waits until no backup holds a session or a temporary slot on the source. */
+function untilBackupsAreReleased({ instance }: TestInstance): Promise<void> {
+  return waitUntil("the source has released its backups", async () => {
+    const held = await instance.query(`
+      select from pg_replication_slots where temporary
+      union all
+      select from pg_stat_activity where query ~ 'backup_st|start_backup' and pid <> pg_backend_pid()`);
+    return held.length === 0;
+  });
+}
+
+/** PostgreSQL cannot start from a directory without pg_control. */
+async function assertStagingCannotStart({ instance }: TestInstance): Promise<void> {
+  assert(!await pathExists(join(instance.data.staging, "global/pg_control")));
+}
+
+/** A link that runs `event` before it passes on a frame of this type. */
+function atFrame(type: SourceMessage["type"], event: () => Promise<void>): Link {
+  return rewriting(async (frame) => {
+    if (frame.header.type === type) await event();
+    return frame;
+  });
+}
+
+/** Clones a primary that has the row 1, and writes the rows 2 to 4 during the backup, each in its own WAL segment. */
+async function cloneBusyPrimary(kit: InstanceKit): Promise<{ source: TestInstance; target: TestInstance }> {
+  const source = await kit.primary("a");
+  await writeRow(source, 1);
+  await source.instance.query("create unlogged table public.gone (id int)");
+  await source.instance.query("insert into public.gone values (1)");
+  await source.instance.slots.setSlots(["pgraft_b"]);
+  const target = await kit.make("b");
+
+  const unwritten = [2, 3, 4];
+  const writing = atFrame("blocks", async () => {
+    for (const id of unwritten.splice(0)) await writeSegment(source, id);
+  });
+  await clone(target, source, writing);
+  assertEquals(unwritten, []);
+  return { source, target };
+}
+
+/** A link that replaces the source's plan, which is one line of JSON for the layout, and one for each batch. */
+function withPlan({ layout = {}, path = "a", offset = 0, fileBytes = 1 }: ForgedPlan): Link {
+  const lines = [{ directories: [], tablespaces: [], sparseFiles: [], ...layout }, [[path, offset, fileBytes]]];
+  const data = new TextEncoder().encode(lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
+  return rewriting(({ header }) => ({ header, data }));
+}

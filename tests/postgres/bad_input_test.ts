@@ -3,6 +3,7 @@
  *
  * `kit.make()` creates an instance without a data directory, `kit.initialized()` one with a stopped database, and
  * `kit.primary()` a running one. `render(STANDALONE)` writes the configuration files of a server without an upstream.
+ * `createBinDir()` returns a directory of PostgreSQL's programs, with the given shell scripts in place of some.
  *
  * @module
  */
@@ -251,10 +252,11 @@ async function startWithIncludedFile(kit: InstanceKit): Promise<TestInstance> {
   return server;
 }
 
-Deno.test("a pg_hba rule that includes an existing file has no fault", () =>
+Deno.test("a pg_hba rule that includes an existing file is valid", () =>
   withInstances(async (kit) => {
     const { instance } = await startWithIncludedFile(kit);
 
+    // Both return the error in pg_hba.conf, or null if there is none.
     assertEquals(await instance.reloadSettings(), null);
     assertEquals(await instance.status.findRulesFault({ timeoutMs: LIMIT_MS }), null);
   }));
@@ -332,6 +334,7 @@ Deno.test("clone() copies nothing if its signal is aborted", () =>
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
+// createFillerHistory(n) makes the next promotion choose timeline n, by writing history files for those before it.
 Deno.test("createFillerHistory() refuses to choose the current timeline for the next promotion", () =>
   withInstances(async (kit) => {
     const { instance } = await kit.primary("a");
@@ -391,6 +394,7 @@ Deno.test("a symlink in place of the socket directory in /tmp is refused without
     await assertFails(() => kit.make("a", { runDir }), "bad_directory", /owned by or accessible to another user/);
 
     const { mode } = await Deno.stat(target);
+    // The target has kept the permissions with which it was created.
     assertEquals((mode ?? 0) & 0o777, 0o755);
   }));
 
