@@ -29,6 +29,7 @@ async function append(server: TestInstance, name: string, lines: string[]): Prom
   await Deno.writeTextFile(path, `${lines.join("\n")}\n`, { append: true });
 }
 
+/** pgraft disables a line by putting `# pgraft: ` in front of it. */
 async function commentedOutLines(server: TestInstance, name: string): Promise<string[]> {
   const text = await Deno.readTextFile(join(server.dataDir, name));
   return text.split("\n").filter((line) => line.startsWith("# pgraft: "));
@@ -47,14 +48,15 @@ async function startStandbyWithMistakes(kit: InstanceKit): Promise<TestInstance>
   return standby;
 }
 
-/** Removes a standby's upstream and reloads its configuration, as a failover does. */
+/** Reloads a standby with the `STANDALONE` settings, which have no upstream, as a failover does. */
 async function detach({ instance }: TestInstance): Promise<void> {
   await instance.files.render(STANDALONE);
   const hbaError = await instance.reloadSettings(LIMIT);
   assertEquals(hbaError, null);
 }
 
-Deno.test("a standby is detached from its upstream despite invalid lines (R12)", () =>
+// A failover must disconnect each standby before it compares their WAL (rule R12 in docs/internals/rules.md).
+Deno.test("a standby is detached from its upstream despite invalid lines", () =>
   withInstances(async (kit) => {
     const standby = await startStandbyWithMistakes(kit);
 
@@ -69,6 +71,7 @@ Deno.test("a reload applies a valid line that follows invalid ones", () =>
 
     await detach(standby);
 
+    // VALID_LINE comes after the three invalid lines.
     assertEquals(await standby.instance.query("show maintenance_work_mem"), [{ maintenance_work_mem: "13MB" }]);
   }));
 
@@ -78,6 +81,7 @@ Deno.test("a reload comments out each invalid line, with a warning", () =>
 
     await detach(standby);
 
+    // postgresql.conf has SYNTAX_ERROR, UNKNOWN_PARAMETER and MISSING_INCLUDE. postgresql.auto.conf has "nonsense".
     const commentedOut = await commentedOutLines(standby, "postgresql.conf");
     assertEquals(commentedOut.length, 3);
     assertMatch(commentedOut[0] ?? "", /: work_mem = = 3$/);

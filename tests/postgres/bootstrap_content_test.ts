@@ -27,6 +27,7 @@ const USER_PASSWORD = `app's \\ ${PASSWORD_END}`;
 const USER = 'the "app"';
 const DATABASE = "shop's";
 
+/** Calls `initialize()` with only this content. */
 function initialize({ instance }: TestInstance, content: Partial<BootstrapContent>): Promise<unknown> {
   return instance.bootstrap.initialize({ firstContent: { ...NO_CONTENT, ...content } });
 }
@@ -59,6 +60,7 @@ Deno.test("a database with first content", (t) =>
     const server = await kit.make("a", {
       hbaRules: [{ name: "all", rule: "host all all 127.0.0.1/32 scram-sha-256" }],
       parameters: new Map([
+        // If these applied during the setup, it would create the file "archived", and log the passwords.
         ["archive_mode", "on"],
         ["archive_command", `touch ${kit.root}/archived; true`],
         ["log_statement", "all"],
@@ -84,6 +86,7 @@ Deno.test("a database with first content", (t) =>
 
     await t.step("is shut down cleanly", () => assertEquals(state.controlState, "shut down"));
     await t.step("has the requested WAL segment size", () => assertEquals(state.segmentBytes, 4 * 1024 * 1024));
+    // Nothing above asks for checksums or wal_log_hints. pgraft turns both on for the sake of pg_rewind.
     await t.step("has data checksums", () => assertEquals(state.hasChecksums, true));
 
     await t.step("was set up without archiving", async () => {
@@ -117,7 +120,7 @@ Deno.test("a database with first content", (t) =>
     });
   }));
 
-/** Initializes with a user and a setup script that fails, and returns the error's message. */
+/** Initializes with a user and a failing script at /setup.sql. Returns the error's message, which has no password. */
 async function failWithScript(server: TestInstance, text: string): Promise<string> {
   const content = { user: { name: "app", password: USER_PASSWORD }, sql: { path: "/setup.sql", text } };
   const error = await assertRejects(() => initialize(server, content), InstanceError);
@@ -193,6 +196,7 @@ Deno.test("initialize() stops a server that a killed node left in the staging di
 
     await restarted.instance.bootstrap.initialize();
 
+    // The script would sleep for an hour, so this returns only if its server was stopped.
     await hanging;
     assertNoServerInStaging(restarted);
   }));

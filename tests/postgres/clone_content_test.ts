@@ -58,7 +58,7 @@ const LIMIT = { timeoutMs: LIMIT_MS };
 const SCRATCH = { kind: "scratch" } as const;
 /** Without background work, the files of a source stay as they are. */
 const QUIET = { parameters: new Map([["autovacuum", "off"]]) };
-/** Its 13 MB span several batches. */
+/** Its 13 MB span several batches, which have at most 2 MB each. */
 const CREATE_ORDERS = `create table public.orders with (fillfactor = 50) as
   select id, repeat(md5(id::text), 10) as note from generate_series(1, 18000) as id`;
 /** A digest of all rows in all tables of the schema public. */
@@ -66,126 +66,6 @@ const ALL_ROWS = `select string_agg(
     relname || query_to_xml(format('select md5(string_agg(t::text, '''' order by t::text)) from %s as t', oid::regclass),
       true, true, '')::text, '' order by relname) as rows
   from pg_class where relnamespace = 'public'::regnamespace and relkind = 'r'`;
-
-async function run({ instance }: TestInstance, ...statements: string[]): Promise<void> {
-  for (const statement of statements) await instance.query(statement, [], LIMIT);
-}
-
-async function sourceWithOrders(kit: InstanceKit): Promise<TestInstance> {
-  const source = await kit.primary("a", QUIET);
-  await run(source, CREATE_ORDERS, "alter table public.orders add primary key (id)", "vacuum freeze", "checkpoint");
-  await source.instance.slots.setSlots(["pgraft_b"]);
-  return source;
-}
-
-/** The path of a table's file, relative to the data directory. */
-async function fileOf({ instance }: TestInstance, table: string): Promise<string> {
-  const [row] = await instance.query<{ path: string }>(`select pg_relation_filepath('public.${table}') as path`);
-  return present(row, "a row").path;
-}
-
-/** The digest of each file that a backup would include. */
-async function digestsOf(dataDir: string): Promise<Map<string, string>> {
-  const digests = new Map<string, string>();
-  for (const { path } of (await listBackup(dataDir)).files) {
-    digests.set(path, hash("sha256", await Deno.readFile(join(dataDir, path))));
-  }
-  return digests;
-}
-
-/** Clones, and returns the final progress. */
-async function clone(target: TestInstance, source: TestInstance, link?: Link): Promise<CloneProgress> {
-  const samples: CloneProgress[] = [];
-  await target.instance.rejoin.clone({ ...cloneFrom(source, link), onProgress: (sample) => samples.push(sample) });
-  return present(samples.at(-1), "any progress");
-}
-
-async function cloneInPlace(target: TestInstance, source: TestInstance, link?: Link): Promise<void> {
-  await target.instance.data.recycle(SCRATCH);
-  await clone(target, source, link);
-}
-
-/** Compares a clone that has not started yet with an idle source. Configuration and pg_control differ by design. */
-async function assertSameFiles(target: TestInstance, source: TestInstance): Promise<void> {
-  const dataFilesOf = async ({ dataDir }: TestInstance): Promise<Map<string, string>> =>
-    new Map([...await digestsOf(dataDir)].filter(([path]) => !/\.conf$|pg_control$/.test(path)));
-  assertEquals(await dataFilesOf(target), await dataFilesOf(source));
-}
-
-/** The LSN of each page of the tables and indexes, by file. Pages that were never used are left out. */
-async function pageLsnsOf({ dataDir }: TestInstance): Promise<Map<string, string>> {
-  const lsns = new Map<string, string>();
-  for (const { path } of (await listBackup(dataDir)).files) {
-    if (!MAIN_FORK.test(path) || !/^(?:base|global|pg_tblspc)\//.test(path)) continue;
-    const content = dataViewOf(await Deno.readFile(join(dataDir, path)));
-    for (let offset = 0; offset < content.byteLength; offset += DATA_PAGE_BYTES) {
-      // A page begins with its LSN, as two little-endian halves.
-      const lsn = content.getUint32(offset, true) * 2 ** 32 + content.getUint32(offset + 4, true);
-      if (lsn !== 0) lsns.set(`page ${offset / DATA_PAGE_BYTES} of ${path}`, formatLsn(lsn));
-    }
-  }
-  return lsns;
-}
-
-/** Stops a primary and its standby at the same WAL position, and compares the LSN of each page. */
-async function assertSamePageLsns(standby: TestInstance, primary: TestInstance): Promise<void> {
-  // The primary waits until the standby has received its shutdown checkpoint.
-  await primary.instance.stop("fast");
-  await waitUntil("the standby has replayed all WAL", async () => {
-    const replayed = "select where pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
-    return (await standby.instance.query(replayed)).length > 0;
-  });
-  await standby.instance.stop("fast");
-
-  const actual = await pageLsnsOf(standby);
-  const expected = await pageLsnsOf(primary);
-  const pages = new Set([...actual.keys(), ...expected.keys()]);
-  assertGreater(pages.size, 1000, "Too few pages were found for a meaningful comparison");
-  assertEquals([...pages].filter((page) => actual.get(page) !== expected.get(page)), [], "pages with another LSN");
-}
-
-/**
- * Starts a clone as a standby, and checks its rows, its tables and indexes, its page LSNs and its checksums. Only the
- * LSNs reveal an outdated page whose rows are still right. Both servers are stopped afterwards.
- */
-async function assertValidStandby(target: TestInstance, primary: TestInstance): Promise<void> {
-  const binary = (name: string): string => join(PROGRAMS.dir, name);
-  // A build from npm lacks these tools.
-  const hasTools = await pathExists(binary("pg_amcheck"));
-  if (hasTools) await run(primary, "create extension if not exists amcheck");
-  await target.instance.files.render(following(primary, "b"));
-  await target.instance.start();
-  await waitUntil("the clone has caught up", () => hasReplayedAll(target, primary));
-  assertEquals(await target.instance.query(ALL_ROWS, [], LIMIT), await primary.instance.query(ALL_ROWS, [], LIMIT));
-
-  const login = ["-h", target.instance.data.socketDir, "-p", String(target.port), "-U", "postgres"];
-  if (hasTools) await runTool([binary("pg_amcheck"), ...login, "--heapallindexed", "postgres"]);
-  await assertSamePageLsns(target, primary);
-  if (hasTools) await runTool([binary("pg_checksums"), "--check", target.dataDir]);
-}
-
-/** Changes one byte of a file, and neither its size nor its time. */
-async function flipByte(path: string, random: Random): Promise<void> {
-  const { atime, mtime } = await Deno.stat(path);
-  const content = await Deno.readFile(path);
-  const at = randomBelow(random, content.length);
-  await Deno.writeFile(path, content.fill(~(content[at] ?? 0), at, at + 1));
-  await Deno.utime(path, atime ?? 0, mtime ?? 0);
-}
-
-/** Does something to about every fifth file of a directory, and to every large one. */
-async function forSomeFiles(dataDir: string, change: (path: string, bytes: number) => Promise<unknown>): Promise<void> {
-  const random = seededRandom(1);
-  for (const { path, bytes } of (await listBackup(dataDir)).files) {
-    const isChosen = bytes > MB || randomBelow(random, 5) === 0;
-    if (isChosen && bytes > 0 && path !== "global/pg_control") await change(join(dataDir, path), bytes);
-  }
-}
-
-/** Runs a shell script in a server's data directory. */
-async function runInDataDir({ dataDir }: TestInstance, script: string): Promise<void> {
-  await runTool(["sh", "-ec", script], { cwd: dataDir });
-}
 
 /** Ways in which a fresh clone can come to differ from its source. */
 const CORRUPTIONS: Readonly<Record<string, (target: TestInstance, source: TestInstance) => Promise<void>>> = {
@@ -205,7 +85,7 @@ const CORRUPTIONS: Readonly<Record<string, (target: TestInstance, source: TestIn
   "has extended files": ({ dataDir }) =>
     forSomeFiles(dataDir, (path) => Deno.writeTextFile(path, "more", { append: true })),
   "has damaged files with unchanged sizes and times": ({ dataDir }) => {
-    const random = seededRandom(2);
+    const random = seededRandom(2); // All seeds in this file are arbitrary.
     return forSomeFiles(dataDir, (path) => flipByte(path, random));
   },
   "is of another cluster": async ({ instance }) => {
@@ -230,6 +110,7 @@ Deno.test("a clone beside the old data", (t) =>
         await clone(target, source);
 
         await assertSameFiles(target, source);
+        // The clone has renamed the old data directory.
         assertEquals(await digestsOf(`${target.dataDir}.pgraft-old`), oldFiles);
       });
     }
@@ -356,6 +237,7 @@ Deno.test("old data with an undeletable directory is reduced to that directory, 
     await target.instance.data.dropOld(SCRATCH);
     await target.instance.data.clearLeftovers();
 
+    // pgraft's leftovers are beside the data directory, with names such as b.pgraft-old.
     const [remains = "", ...others] = (await listNames(kit.root)).filter((name) => name.includes(".pgraft-"));
     assertEquals(await listNames(join(kit.root, remains)), ["lost+found"]);
     assertEquals(others, []);
@@ -448,6 +330,7 @@ Deno.test("a source compresses for a receiver that offers zstd", () =>
 
     const { linkBytes, plainBytes } = await measureClone(target, source, { offersZstd: true });
 
+    // The bound is loose: each row of `orders` repeats one text ten times, and its pages are half empty.
     const compressionRatio = plainBytes / linkBytes;
     assertGreater(compressionRatio, 4);
     await assertSameFiles(target, source);
@@ -460,6 +343,7 @@ Deno.test("a source does not compress for an older receiver that does not offer 
 
     const { linkBytes, plainBytes } = await measureClone(target, source, { offersZstd: false });
 
+    // The link carries the blocks at their full size, and other data such as the plan besides.
     assertGreater(linkBytes, plainBytes);
     await assertSameFiles(target, source);
   }));
@@ -576,6 +460,7 @@ Deno.test("a clone follows tables that change after their files are listed, and 
 
     assert(!await pathExists(droppedFile));
     const { size } = await Deno.stat(shrunkFile);
+    // CHANGES deletes 14,000 of the 18,000 rows, and then adds 4,001 short ones.
     assert(size < 8 * MB, `The table of 13 MB still has ${size} bytes`);
     await assertValidStandby(target, source);
   }));
@@ -606,6 +491,7 @@ Deno.test("a corrupt page that both a standby and its clone have", (t) =>
     await t.step("is then repaired by a clone from the primary, without a full copy", async () => {
       const { sentBytes, totalBytes } = await clone(target, primary);
 
+      // A quarter is an arbitrary bound, far from a full copy.
       assert(sentBytes < totalBytes / 4, `It has sent ${sentBytes} of ${totalBytes} bytes`);
       await assertValidStandby(target, primary);
     });
@@ -628,6 +514,7 @@ Deno.test(
 
       await instance.rejoin.clone(onlyByBaseBackup(source));
 
+      // Now that the target has data, the same options lead to pgraft's own stream, and so to its broken link.
       await assertRejects(() => instance.rejoin.clone(onlyByBaseBackup(source)), InstanceError, "The link broke");
     }),
 );
@@ -641,8 +528,11 @@ Deno.test(
       const target = await kit.make("b", QUIET);
       const table = await fileOf(source, "orders");
       const intact = await Deno.readFile(join(source.dataDir, table));
-      // These bytes are in a row near the end of the first page.
-      await Deno.writeFile(join(source.dataDir, table), intact.slice().fill(0xff, 8000, 8050));
+      // Any bytes of a row would do. The rows of the first page end at offset 8192.
+      const damageStart = 8000;
+      const damageEnd = 8050;
+      await Deno.writeFile(join(source.dataDir, table), intact.slice().fill(0xff, damageStart, damageEnd));
+      // Unlike cloneFrom(), firstCloneFrom() lets the clone use pg_basebackup.
       await assertRejects(() => target.instance.rejoin.clone(firstCloneFrom(source)), InstanceError, table);
       assertEquals(await target.instance.data.inspect(), { kind: "empty" });
       await Deno.writeFile(join(source.dataDir, table), intact);
@@ -650,6 +540,7 @@ Deno.test(
       const { sentBytes, totalBytes } = await clone(target, source);
 
       const reusedBytes = totalBytes - sentBytes;
+      // The bound is arbitrary, and less than the 13 MB of `orders` alone.
       assertGreater(reusedBytes, 8 * MB);
       await assertValidStandby(target, source);
     }),
@@ -667,3 +558,125 @@ Deno.test("pg_basebackup uses server-side compression on PostgreSQL 15 and later
     const serverLog = await Deno.readTextFile(join(source.options.runDir, "server.log"));
     assertStringIncludes(serverLog, "COMPRESSION 'zstd'");
   }));
+
+async function run({ instance }: TestInstance, ...statements: string[]): Promise<void> {
+  for (const statement of statements) await instance.query(statement, [], LIMIT);
+}
+
+/** Starts an idle primary with the table `orders`, whose pages are all on disk. */
+async function sourceWithOrders(kit: InstanceKit): Promise<TestInstance> {
+  const source = await kit.primary("a", QUIET);
+  await run(source, CREATE_ORDERS, "alter table public.orders add primary key (id)", "vacuum freeze", "checkpoint");
+  await source.instance.slots.setSlots(["pgraft_b"]);
+  return source;
+}
+
+/** The path of a table's file, relative to the data directory. */
+async function fileOf({ instance }: TestInstance, table: string): Promise<string> {
+  const [row] = await instance.query<{ path: string }>(`select pg_relation_filepath('public.${table}') as path`);
+  return present(row, "a row").path;
+}
+
+/** Clones, and returns the final progress. Of its `totalBytes`, only `sentBytes` had to come from the source. */
+async function clone(target: TestInstance, source: TestInstance, link?: Link): Promise<CloneProgress> {
+  const samples: CloneProgress[] = [];
+  await target.instance.rejoin.clone({ ...cloneFrom(source, link), onProgress: (sample) => samples.push(sample) });
+  return present(samples.at(-1), "any progress");
+}
+
+/** Gives up the target's data, so that the clone overwrites those files instead of being built beside them. */
+async function cloneInPlace(target: TestInstance, source: TestInstance, link?: Link): Promise<void> {
+  await target.instance.data.recycle(SCRATCH);
+  await clone(target, source, link);
+}
+
+/** The digest of each file that a backup would include. */
+async function digestsOf(dataDir: string): Promise<Map<string, string>> {
+  const digests = new Map<string, string>();
+  for (const { path } of (await listBackup(dataDir)).files) {
+    digests.set(path, hash("sha256", await Deno.readFile(join(dataDir, path))));
+  }
+  return digests;
+}
+
+/** Compares a clone that has not started yet with an idle source. Configuration and pg_control differ by design. */
+async function assertSameFiles(target: TestInstance, source: TestInstance): Promise<void> {
+  const dataFilesOf = async ({ dataDir }: TestInstance): Promise<Map<string, string>> =>
+    new Map([...await digestsOf(dataDir)].filter(([path]) => !/\.conf$|pg_control$/.test(path)));
+  assertEquals(await dataFilesOf(target), await dataFilesOf(source));
+}
+
+/**
+ * Starts a clone as a standby, and checks its rows, its tables and indexes, its page LSNs and its checksums. Only the
+ * LSNs reveal an outdated page whose rows are still right. Both servers are stopped afterwards.
+ */
+async function assertValidStandby(target: TestInstance, primary: TestInstance): Promise<void> {
+  const binary = (name: string): string => join(PROGRAMS.dir, name);
+  // A build from npm lacks these tools.
+  const hasTools = await pathExists(binary("pg_amcheck"));
+  if (hasTools) await run(primary, "create extension if not exists amcheck");
+  await target.instance.files.render(following(primary, "b"));
+  await target.instance.start();
+  await waitUntil("the clone has caught up", () => hasReplayedAll(target, primary));
+  assertEquals(await target.instance.query(ALL_ROWS, [], LIMIT), await primary.instance.query(ALL_ROWS, [], LIMIT));
+
+  const login = ["-h", target.instance.data.socketDir, "-p", String(target.port), "-U", "postgres"];
+  if (hasTools) await runTool([binary("pg_amcheck"), ...login, "--heapallindexed", "postgres"]);
+  await assertSamePageLsns(target, primary);
+  if (hasTools) await runTool([binary("pg_checksums"), "--check", target.dataDir]);
+}
+
+/** Stops a primary and its standby at the same WAL position, and compares the LSN of each page. */
+async function assertSamePageLsns(standby: TestInstance, primary: TestInstance): Promise<void> {
+  // The primary waits until the standby has received its shutdown checkpoint.
+  await primary.instance.stop("fast");
+  await waitUntil("the standby has replayed all WAL", async () => {
+    const replayed = "select where pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
+    return (await standby.instance.query(replayed)).length > 0;
+  });
+  await standby.instance.stop("fast");
+
+  const actual = await pageLsnsOf(standby);
+  const expected = await pageLsnsOf(primary);
+  const pages = new Set([...actual.keys(), ...expected.keys()]);
+  assertGreater(pages.size, 1000, "Too few pages were found for a meaningful comparison");
+  assertEquals([...pages].filter((page) => actual.get(page) !== expected.get(page)), [], "pages with another LSN");
+}
+
+/** The LSN of each page of the tables and indexes, by file. Pages that were never used are left out. */
+async function pageLsnsOf({ dataDir }: TestInstance): Promise<Map<string, string>> {
+  const lsns = new Map<string, string>();
+  for (const { path } of (await listBackup(dataDir)).files) {
+    if (!MAIN_FORK.test(path) || !/^(?:base|global|pg_tblspc)\//.test(path)) continue;
+    const content = dataViewOf(await Deno.readFile(join(dataDir, path)));
+    for (let offset = 0; offset < content.byteLength; offset += DATA_PAGE_BYTES) {
+      // A page begins with its LSN, as two little-endian halves.
+      const lsn = content.getUint32(offset, true) * 2 ** 32 + content.getUint32(offset + 4, true);
+      if (lsn !== 0) lsns.set(`page ${offset / DATA_PAGE_BYTES} of ${path}`, formatLsn(lsn));
+    }
+  }
+  return lsns;
+}
+
+/** Changes one byte of a file, and neither its size nor its time. */
+async function flipByte(path: string, random: Random): Promise<void> {
+  const { atime, mtime } = await Deno.stat(path);
+  const content = await Deno.readFile(path);
+  const at = randomBelow(random, content.length);
+  await Deno.writeFile(path, content.fill(~(content[at] ?? 0), at, at + 1));
+  await Deno.utime(path, atime ?? 0, mtime ?? 0);
+}
+
+/** Does something to about every fifth file of a directory, and to every large one. */
+async function forSomeFiles(dataDir: string, change: (path: string, bytes: number) => Promise<unknown>): Promise<void> {
+  const random = seededRandom(1);
+  for (const { path, bytes } of (await listBackup(dataDir)).files) {
+    const isChosen = bytes > MB || randomBelow(random, 5) === 0;
+    if (isChosen && bytes > 0 && path !== "global/pg_control") await change(join(dataDir, path), bytes);
+  }
+}
+
+/** Runs a shell script in a server's data directory. */
+async function runInDataDir({ dataDir }: TestInstance, script: string): Promise<void> {
+  await runTool(["sh", "-ec", script], { cwd: dataDir });
+}

@@ -2,6 +2,8 @@
  * Tests `ProcessTracker`, which finds PostgreSQL's processes by their program's name and their working directory. Links
  * named `postgres` to ordinary programs stand in for the server.
  *
+ * A server counts as stopped only once none of these processes remains (rule R23 in docs/internals/rules.md).
+ *
  * @module
  */
 import { assert, assertEquals } from "@std/assert";
@@ -14,15 +16,67 @@ interface DataDir extends AsyncDisposable {
   readonly path: string;
 }
 
+interface Sleeper extends AsyncDisposable {
+  hasEnded(): boolean;
+}
+
+Deno.test("isAnyRunning() notices a process that has started since its last call", async () => {
+  await using dataDir = await createDataDir("/bin/sleep");
+  const tracker = new ProcessTracker(dataDir.path);
+  assertEquals(tracker.isAnyRunning(), false);
+
+  await using _sleeper = sleepIn(dataDir.path);
+
+  assertEquals(tracker.isAnyRunning(), true);
+});
+
+Deno.test("kill() also kills a process that has started since the last scan", async () => {
+  await using dataDir = await createDataDir("/bin/sleep");
+  const tracker = new ProcessTracker(dataDir.path);
+  await using known = sleepIn(dataDir.path);
+  assert(tracker.isAnyRunning());
+  // The call above has scanned the processes, and has seen only `known`.
+  await using later = sleepIn(dataDir.path);
+
+  tracker.kill();
+
+  await waitUntil("both processes have exited", () => known.hasEnded() && later.hasEnded());
+});
+
+Deno.test("repeated calls of kill() end a process that has started after the first call", async () => {
+  await using dataDir = await createDataDir("/bin/sleep");
+  const tracker = new ProcessTracker(dataDir.path);
+  await using first = sleepIn(dataDir.path);
+  tracker.kill();
+  await waitUntil("the first process has exited", first.hasEnded);
+  await using later = sleepIn(dataDir.path);
+
+  await waitUntil("kill() reports that no process remains", () => !tracker.kill());
+
+  await waitUntil("the later process has exited", later.hasEnded);
+  assertEquals(tracker.isAnyRunning(), false);
+});
+
+// A subscription's worker that sees its postmaster die confirms rows that no standby has (T40 in the same document).
+Deno.test("kill() ends all processes before any can notice that another has died", async () => {
+  await using dataDir = await createDataDir("/bin/sh");
+  const parent = await startWatchfulFamily(dataDir.path);
+  const tracker = new ProcessTracker(dataDir.path);
+
+  // kill() returns whether it has still found a process.
+  const areAllGone = await holdsWithin(KILL_TIMEOUT_MS, () => !tracker.kill());
+
+  assert(areAllGone);
+  await parent.status;
+  // A child that sees its parent die would add the file `noticed` to these two.
+  assertEquals((await listNames(dataDir.path)).toSorted(), ["pipe", "postgres"], "A child has created `noticed`");
+});
+
 /** Creates a temporary directory in which `postgres` is a link to this program. */
 async function createDataDir(program: string): Promise<DataDir> {
   const path = await Deno.realPath(await Deno.makeTempDir({ prefix: "pgraft-occupants-" }));
   await Deno.symlink(program, `${path}/postgres`);
   return { path, [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }) };
-}
-
-interface Sleeper extends AsyncDisposable {
-  hasEnded(): boolean;
 }
 
 /** Starts a process that looks like PostgreSQL: the directory's `postgres`, with that working directory. */
@@ -73,51 +127,3 @@ async function startWatchfulFamily(directory: string): Promise<Deno.ChildProcess
   }
   return parent;
 }
-
-Deno.test("isAnyRunning() notices a process that has started since its last call (R23)", async () => {
-  await using dataDir = await createDataDir("/bin/sleep");
-  const tracker = new ProcessTracker(dataDir.path);
-  assertEquals(tracker.isAnyRunning(), false);
-
-  await using _sleeper = sleepIn(dataDir.path);
-
-  assertEquals(tracker.isAnyRunning(), true);
-});
-
-Deno.test("kill() also kills a process that has started since the last scan (R23)", async () => {
-  await using dataDir = await createDataDir("/bin/sleep");
-  const tracker = new ProcessTracker(dataDir.path);
-  await using known = sleepIn(dataDir.path);
-  assert(tracker.isAnyRunning());
-  await using later = sleepIn(dataDir.path);
-
-  tracker.kill();
-
-  await waitUntil("both processes have exited", () => known.hasEnded() && later.hasEnded());
-});
-
-Deno.test("repeated calls of kill() end a process that has started after the first call (R23)", async () => {
-  await using dataDir = await createDataDir("/bin/sleep");
-  const tracker = new ProcessTracker(dataDir.path);
-  await using first = sleepIn(dataDir.path);
-  tracker.kill();
-  await waitUntil("the first process has exited", first.hasEnded);
-  await using later = sleepIn(dataDir.path);
-
-  await waitUntil("kill() reports that no process remains", () => !tracker.kill());
-
-  await waitUntil("the later process has exited", later.hasEnded);
-  assertEquals(tracker.isAnyRunning(), false);
-});
-
-Deno.test("kill() ends all processes before any can notice that another has died (T40)", async () => {
-  await using dataDir = await createDataDir("/bin/sh");
-  const parent = await startWatchfulFamily(dataDir.path);
-  const tracker = new ProcessTracker(dataDir.path);
-
-  const areAllGone = await holdsWithin(KILL_TIMEOUT_MS, () => !tracker.kill());
-
-  assert(areAllGone);
-  await parent.status;
-  assertEquals((await listNames(dataDir.path)).toSorted(), ["pipe", "postgres"], "A child has created `noticed`");
-});

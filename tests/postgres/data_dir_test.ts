@@ -2,6 +2,8 @@
  * Before a clone, `setAside()` renames the data directory to `.pgraft-old`, unless an older one already has that name.
  * `dropOld()` deletes `.pgraft-old`. A half-deleted directory must never be kept in place of a complete one.
  *
+ * Rule R29 in docs/internals/rules.md: the old data stays until the clone that replaces it works.
+ *
  * @module
  */
 import { assertEquals, assertRejects } from "@std/assert";
@@ -30,17 +32,18 @@ async function crashWhileDroppingOld({ instance, dataDir }: TestInstance): Promi
   }
 }
 
-Deno.test("setAside() keeps the complete data directory after an interrupted removal of an older one (R29)", () =>
+Deno.test("setAside() keeps the complete data directory after an interrupted removal of an older one", () =>
   withInstances(async (kit) => {
     const server = await kit.make("a");
     await crashWhileDroppingOld(server);
 
     await server.instance.data.setAside(SCRATCH);
 
+    // The half-deleted directory has lost its pg_wal, so this must be the complete one.
     assertEquals(await listNames(`${server.dataDir}.pgraft-old`), ["pg_wal"]);
   }));
 
-Deno.test("dropOld() also deletes the remains of an interrupted removal (R29)", () =>
+Deno.test("dropOld() also deletes the remains of an interrupted removal", () =>
   withInstances(async (kit) => {
     const server = await kit.make("a");
     await crashWhileDroppingOld(server);

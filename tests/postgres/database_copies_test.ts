@@ -26,7 +26,7 @@ async function runIn<Row>({ instance }: TestInstance, database: string, sql: str
   return await session.run<Row>(sql, [], TIMEOUT_MS).finally(() => session.end());
 }
 
-/** Starts a server, and copies its database `model`, which has the tables `empty` and `filled`. */
+/** Starts a server, and creates a database from the template `model`, which has the tables `empty` and `filled`. */
 async function copyModel(kit: InstanceKit): Promise<Copy> {
   const server = await kit.primary("a");
   await runIn(server, "postgres", "create database model");
@@ -38,8 +38,8 @@ async function copyModel(kit: InstanceKit): Promise<Copy> {
   return { server, startLsn: present(parseLsn(start?.lsn ?? ""), "an LSN") };
 }
 
-/** Searches the WAL since just before the copy. Returns a description of the damage, or null. */
-async function findDamage({ server: { dataDir }, startLsn }: Copy): Promise<string | null> {
+/** Calls `findDamagedDatabase()` on the WAL since just before the copy. It describes the damage, or returns null. */
+async function findDamagedDatabaseSince({ server: { dataDir }, startLsn }: Copy): Promise<string | null> {
   const control = await readControl(dataDir);
   assert(control.ok);
   const wal = { source: dataDir, segmentBytes: control.value.segmentBytes, startLsn, major: PROGRAMS.major };
@@ -52,7 +52,7 @@ Deno.test("findDamagedDatabase() ignores a change in another database", () =>
 
     await runIn(copy.server, "postgres", "create table public.other as select 1");
 
-    assertEquals(await findDamage(copy), null);
+    assertEquals(await findDamagedDatabaseSince(copy), null);
   }));
 
 Deno.test("findDamagedDatabase() detects an insert into a new page of the template", () =>
@@ -61,7 +61,7 @@ Deno.test("findDamagedDatabase() detects an insert into a new page of the templa
 
     await runIn(copy.server, "model", "insert into public.empty values (1)");
 
-    assertMatch(await findDamage(copy) ?? "", TEMPLATE_CHANGED);
+    assertMatch(await findDamagedDatabaseSince(copy) ?? "", TEMPLATE_CHANGED);
   }));
 
 // The first change to an existing page logs an image of it, whose header is longer if it is compressed.
@@ -73,7 +73,7 @@ for (const compression of ["off", "on"]) {
       const change = `set local wal_compression = ${compression}; delete from public.filled where id = 1`;
       await runIn(copy.server, "model", change);
 
-      assertMatch(await findDamage(copy) ?? "", TEMPLATE_CHANGED);
+      assertMatch(await findDamagedDatabaseSince(copy) ?? "", TEMPLATE_CHANGED);
     }));
 }
 
@@ -83,5 +83,5 @@ Deno.test("findDamagedDatabase() detects that the template was dropped", () =>
 
     await runIn(copy.server, "postgres", "drop database model");
 
-    assertMatch(await findDamage(copy) ?? "", TEMPLATE_CHANGED);
+    assertMatch(await findDamagedDatabaseSince(copy) ?? "", TEMPLATE_CHANGED);
   }));

@@ -25,6 +25,7 @@ create function tiger.soundex(varchar) returns pg_catalog.text language plpgsql 
 
 type Server = Parameters<typeof changeCatalog>[0];
 
+/** Has pgraft create an extension in the hostile database. It first checks who owns the extension's schema. */
 function addExtension(instance: Server, name: string): Promise<null> {
   return changeCatalog(instance, { kind: "create_extension", name, database: HOSTILE });
 }

@@ -5,7 +5,7 @@ import { LIMIT_MS, withInstances } from "../kits/pg/instance/instance_kit.ts";
 /** PostgreSQL's default. */
 const MAX_CONNECTIONS = 100;
 
-// A timeout would count as a hung primary, and could start a failover (R9).
+// A timeout would count as a hung primary, and could start a failover (rule R9 in docs/internals/rules.md).
 Deno.test("a login to a full server fails with the server's error, not with a timeout", () =>
   withInstances(async (kit) => {
     const { instance } = await kit.primary("full");

@@ -24,7 +24,7 @@ interface Start {
   readonly fault: RulesFault | null;
 }
 
-/** Simulates a start of the node "a" with these rules. */
+/** Simulates a start of the node "a" with these rules. All starts in a test share one data directory. */
 async function startWith(kit: InstanceKit, hbaRules: NamedHbaRule[]): Promise<Start> {
   const { instance, dataDir } = await kit.make("a", { hbaRules });
   const fault = await instance.files.validateWantedRules();
@@ -50,6 +50,7 @@ Deno.test("valid rules are applied after invalid ones", () =>
 
     const { applied, fault } = await startWith(kit, [TLS, LOCAL]);
 
+    // `applied` has the order of the constants, not that of the file.
     assertEquals(applied, [LOCAL, TLS]);
     assertEquals(fault, null);
   }));
@@ -65,6 +66,7 @@ Deno.test("the last valid set stays in effect at every start with an invalid one
     for (const { applied, fault } of [first, second]) {
       assertEquals(applied, [LOCAL, TLS]);
       assertEquals(fault?.blocksAllClients, false);
+      // The pattern is: "office" is invalid: invalid CIDR mask.
       assertMatch(fault?.why ?? "", SETTINGS.officeRuleInvalid);
     }
   }));
@@ -80,6 +82,8 @@ Deno.test("a corrected set replaces the last valid one", () =>
     assertEquals(applied, [LOCAL]);
   }));
 
+// rulesToOpen() chooses the rules with which a server opens to clients. In these tests, wanted rules without a fault
+// have not been validated yet. The versions are arbitrary.
 const WANTED = { version: 2, rules: [LOCAL] };
 
 Deno.test("rulesToOpen() uses unvalidated rules if there are no others, so that a new primary need not wait", () => {
@@ -104,6 +108,7 @@ Deno.test("rulesToOpen() uses no unvalidated rule with a line break", () => {
   assertEquals(rulesToOpen({ wanted, accepted: null, fault: null }), []);
 });
 
+// Only "a" is between quotes, so the b remains.
 Deno.test("withoutPasswords() redacts the quoted text in an error about secrets", () => {
   assertEquals(
     withoutPasswords('could not parse RADIUS secrets list "a"b'),

@@ -1,5 +1,6 @@
 /**
- * Runs the documentation's commands as a superuser in a database whose owner is hostile. Both are named `shop`.
+ * Runs the documentation's commands as a superuser in a database whose owner is hostile. Both are named `shop`,
+ * which is the value of `HOSTILE`.
  *
  * The owner has shadowed common functions, operators and types with "traps", and added more to the tables `orders` and
  * `carts`. A trap records each statement that runs it as a superuser, and `takeSprungTraps()` returns that record.
@@ -88,6 +89,8 @@ async function restoreSuperuserSessions({ instance }: TestInstance): Promise<voi
 
 testGuide("the hostile database traps a superuser's session that takes no precautions", async ({ primary, shell }) => {
   const statements = [
+    // In order: a shadowed function, operator, type and catalog; an overload that wins even after pg_catalog; and the
+    // traps on the two tables.
     "select lower('A')",
     "select 1 = 1",
     "select 'a'::text",
@@ -151,6 +154,7 @@ testGuide("PgBouncer's function finds no privileged role, nor any member of one"
 
 testGuide("PgBouncer's function finds no role of pgraft", async (fixture) => {
   await setUpPgBouncer(fixture);
+  // The role has no privileges. Only its name marks it as pgraft's.
   await fixture.primary.instance.query("create role pgraft_login_check login");
 
   assertEquals(await lookUp(fixture, "pgraft_login_check"), null);
@@ -191,6 +195,7 @@ testGuide("the migration guide's administrative commands spring no trap", async 
 
   const output = await shell(blocks.join(""));
 
+  // The owner's table `carts` is unlogged, so this shows that the check has run in the hostile database.
   assertStringIncludes(output, "unlogged: public.carts");
   assertEquals(await takeSprungTraps(primary), []);
 });

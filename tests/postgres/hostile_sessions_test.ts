@@ -48,48 +48,6 @@ interface Job {
 /** Extensions of PostgreSQL's contrib whose scripts define many types and operators, or require another extension. */
 const EXTENSIONS = ["pg_prewarm", "pg_stat_statements", "citext", "hstore", "ltree", "earthdistance", "pg_trgm"];
 
-async function selectOid({ instance }: TestInstance, query: string): Promise<number> {
-  const [row] = await inDatabase(instance, HOSTILE, (run) => run<{ oid: string }>(query));
-  return Number(present(row, "a row").oid);
-}
-
-function databaseOid(primary: TestInstance): Promise<number> {
-  return selectOid(primary, `select oid from pg_database where datname = '${HOSTILE}'`);
-}
-
-/** Runs a job on the stopped server's data directory, and starts the server again. */
-async function whileStopped({ instance, dataDir }: TestInstance, job: () => Promise<void>): Promise<void> {
-  await instance.stop("fast");
-  // A stopped primary would start as a standby, unlike an adopted or restored database.
-  await Deno.remove(join(dataDir, "standby.signal"));
-  await job();
-  await instance.startAsPrimary({ timeoutMs: LIMIT_MS });
-}
-
-/** Treats the data directory as a restored backup. */
-function asRestored({ dataDir, port, options }: TestInstance): TemporaryServerOptions {
-  const destination = { binaries: PROGRAMS, dataDir, purpose: "temporary", signal, onProgress: () => {} } as const;
-  return { ...destination, socketDir: options.runDir, port, parameters: new Map() };
-}
-
-function dropOfExtension(name: string): Drop {
-  return { kind: "extension", name, database: HOSTILE, terminate_sessions: false };
-}
-
-/** Creates a watch with only the parts of a node that it uses. */
-function createExtensionWatch({ instance }: TestInstance): ExtensionWatch {
-  const ha = { node: { clock, signal }, servingInstance: () => instance };
-  return new ExtensionWatch(ha as unknown as Ha);
-}
-
-/** Runs a single round of the check, which otherwise repeats until its signal is aborted. */
-async function runOneRound(check: DatabaseCheck): Promise<void> {
-  const round = new AbortController();
-  const running = check.run(clock, round.signal);
-  round.abort();
-  await running;
-}
-
 const JOBS: readonly Job[] = [
   {
     name: "adding and dropping extensions",
@@ -107,6 +65,7 @@ const JOBS: readonly Job[] = [
     run: async ({ instance }) => {
       const { offered } = await inDatabase(instance, HOSTILE, queryExtensions);
 
+      // The first step has installed citext.
       assert(offered.some(({ name, installed }) => name === "citext" && installed !== null));
     },
   },
@@ -125,6 +84,7 @@ const JOBS: readonly Job[] = [
 
       await watch.refresh();
 
+      // The first step has installed pg_prewarm in this database only.
       assertEquals(watch.withPrewarm(), [await databaseOid(primary)]);
     },
   },
@@ -145,7 +105,7 @@ const JOBS: readonly Job[] = [
     run: async ({ instance }) => {
       const check = new DatabaseCheck(() => instance);
 
-      // This login loads the same libraries as a client's, and the owner has named a missing one.
+      // This login loads the same libraries as a client's. obstructLogins() has named the missing library `nowhere`.
       await runOneRound(check);
       assertEquals(check.failures.map(({ name }) => name), [HOSTILE]);
 
@@ -183,6 +143,7 @@ const JOBS: readonly Job[] = [
       const hotSet = await scanHotSet(instance, { databases, availableBytes: Infinity, signal });
       const { found } = await loadHotSet(instance, hotSet, unthrottled);
 
+      // `found` counts the listed pages that were already cached, as they are on the same server.
       assert(found > 0);
     },
   },
@@ -194,6 +155,7 @@ const JOBS: readonly Job[] = [
       const outdatedExtensions = await noteOutdatedExtensions(instance.connections, HOSTILE);
 
       assertStringIncludes(relations, "public.orders");
+      // The earlier steps have installed each extension in its current version.
       assertEquals(outdatedExtensions, []);
     },
   },
@@ -213,6 +175,7 @@ const JOBS: readonly Job[] = [
 
       const findings = await inspectServer(new ForeignServer(PROGRAMS.dir, login));
 
+      // The findings name the unlogged tables.
       assertStringIncludes(JSON.stringify(findings), "carts");
     },
   },
@@ -264,6 +227,7 @@ Deno.test(name, { ignore }, (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
+    // Adds defaults such as a statement_timeout of 1 ms, and a login trigger where PostgreSQL has those.
     await obstructLogins(primary);
     // One job warns of this privilege.
     await primary.instance.connections.session(
@@ -279,3 +243,45 @@ Deno.test(name, { ignore }, (t) =>
       });
     }
   }));
+
+async function selectOid({ instance }: TestInstance, query: string): Promise<number> {
+  const [row] = await inDatabase(instance, HOSTILE, (run) => run<{ oid: string }>(query));
+  return Number(present(row, "a row").oid);
+}
+
+function databaseOid(primary: TestInstance): Promise<number> {
+  return selectOid(primary, `select oid from pg_database where datname = '${HOSTILE}'`);
+}
+
+/** Runs a job on the stopped server's data directory, and starts the server again. */
+async function whileStopped({ instance, dataDir }: TestInstance, job: () => Promise<void>): Promise<void> {
+  await instance.stop("fast");
+  // A stopped primary would start as a standby, unlike an adopted or restored database.
+  await Deno.remove(join(dataDir, "standby.signal"));
+  await job();
+  await instance.startAsPrimary({ timeoutMs: LIMIT_MS });
+}
+
+/** Treats the data directory as a restored backup. */
+function asRestored({ dataDir, port, options }: TestInstance): TemporaryServerOptions {
+  const destination = { binaries: PROGRAMS, dataDir, purpose: "temporary", signal, onProgress: () => {} } as const;
+  return { ...destination, socketDir: options.runDir, port, parameters: new Map() };
+}
+
+function dropOfExtension(name: string): Drop {
+  return { kind: "extension", name, database: HOSTILE, terminate_sessions: false };
+}
+
+/** Creates a watch with only the parts of a node that it uses. */
+function createExtensionWatch({ instance }: TestInstance): ExtensionWatch {
+  const ha = { node: { clock, signal }, servingInstance: () => instance };
+  return new ExtensionWatch(ha as unknown as Ha);
+}
+
+/** Runs a single round of the check, which otherwise repeats until its signal is aborted. */
+async function runOneRound(check: DatabaseCheck): Promise<void> {
+  const round = new AbortController();
+  const running = check.run(clock, round.signal);
+  round.abort();
+  await running;
+}

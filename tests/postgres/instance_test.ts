@@ -6,7 +6,8 @@
  * - `createFillerHistory(n)` writes placeholder history files, so that the next promotion chooses timeline n.
  * - A probe is the agent's health check. "Drift" lists the parameters that differ from the rendered configuration.
  *
- * The steps of a test share its servers, and run in order.
+ * `writeRow()` inserts an ID into a test table, and `readRows()` returns all of its IDs. The steps of a test share
+ * its servers, and run in order. Numbers such as R25 and T37 are rules and traps in docs/internals/rules.md.
  *
  * @module
  */
@@ -34,6 +35,7 @@ const LIMIT = { timeoutMs: LIMIT_MS };
 const ACCEPTING_CLIENTS: ServerFileSettings = { ...STANDALONE, hba: "open" };
 /** Lets the role `app` log in without a password, while the server accepts clients. */
 const TRUST_APP = { hbaRules: [{ name: "app", rule: "host all app 127.0.0.1/32 trust" }] };
+/** The SQLSTATE of a terminated session. */
 const ADMIN_SHUTDOWN = "57P01";
 
 function statusOf({ instance }: TestInstance): ReturnType<Instance["status"]["observe"]> {
@@ -87,7 +89,8 @@ Deno.test("an instance that begins without data", (t) =>
       assertEquals((mode ?? 0) & 0o777, 0o700);
     });
 
-    await t.step("start() gives an idle standby with the rendered configuration (R25)", async () => {
+    // R25: standby.signal is always there, so that an accidental start cannot give a second primary.
+    await t.step("start() gives an idle standby with the rendered configuration", async () => {
       assert(await pathExists(join(dataDir, "standby.signal")));
       await instance.files.render(STANDALONE);
 
@@ -118,18 +121,21 @@ Deno.test("promote() after createFillerHistory(7)", (t) =>
     await instance.wal.createFillerHistory(7);
     await instance.promote(LIMIT);
 
-    await t.step("goes from timeline 1 straight to timeline 7 (R17)", async () => {
+    // R17: each promotion has its own timeline number, above all earlier ones.
+    await t.step("goes from timeline 1 straight to timeline 7", async () => {
       assertEquals((await statusOf(server)).timeline, 7);
       assertEquals((await instance.wal.history(7))?.parent, 1);
+      // Timeline 6 has only a placeholder, which does not count as a history.
       assertEquals(await instance.wal.history(6), null);
     });
 
-    await t.step("keeps standby.signal, so that a start outside pgraft gives a standby (R25)", async () => {
+    await t.step("keeps standby.signal, so that a start outside pgraft gives a standby", async () => {
       assert(await pathExists(join(dataDir, "standby.signal")));
     });
   }));
 
-Deno.test("promote() replays all received WAL even if replay was paused (T37)", () =>
+// T37: PostgreSQL does not promote a standby while its replay is paused.
+Deno.test("promote() replays all received WAL even if replay was paused", () =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
@@ -148,7 +154,8 @@ Deno.test("promote() replays all received WAL even if replay was paused (T37)", 
     assertEquals(await readRows(standby), [1]);
   }));
 
-Deno.test("after a failover from timeline 2 to timeline 9 (R14, R17)", (t) =>
+// R14 and R17: WAL positions are compared across promotions, so a server must know the timeline of its WAL.
+Deno.test("after a failover from timeline 2 to timeline 9", (t) =>
   withInstances(async (kit) => {
     const oldPrimary = await kit.primary("a");
     const newPrimary = await kit.standby("b", oldPrimary);
@@ -187,6 +194,7 @@ Deno.test("after a failover from timeline 2 to timeline 9 (R14, R17)", (t) =>
     });
 
     await t.step("a promotion of the standby branches from timeline 9", async () => {
+      // Any number above 9 would do.
       await standby.instance.wal.createFillerHistory(20);
       await standby.instance.promote(LIMIT);
 
@@ -212,7 +220,7 @@ async function watchHistoryFiles(walDir: string, action: () => Promise<void>): P
   return files;
 }
 
-Deno.test("createFillerHistory() writes atomically, since a server may read a history file at any time (R17)", () =>
+Deno.test("createFillerHistory() writes atomically, since a server may read a history file at any time", () =>
   withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     const walDir = join(dataDir, "pg_wal");
@@ -241,10 +249,12 @@ Deno.test("a cloned standby streams from its source", () =>
     assertEquals(await readRows(standby), [1]);
     const { replication } = await statusOf(primary);
     assertEquals(replication.map(({ name, state }) => ({ name, state })), [{ name: "b", state: "streaming" }]);
+    // The kit has promoted the primary once, from timeline 1 to 2.
     assertEquals((await statusOf(standby)).receiver?.receivedTli, 2);
   }));
 
-Deno.test("a reload changes a standby's upstream (R12, R13)", (t) =>
+// R12 and R13: in a failover, a standby stops receiving before it reports where its WAL ends.
+Deno.test("a reload changes a standby's upstream", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
@@ -274,7 +284,9 @@ async function logInAsApp(server: TestInstance): Promise<void> {
   }
 }
 
-Deno.test("a server that is closed to clients (R22)", (t) =>
+// R22: closed means that pg_hba admits only pgraft and replication, and that all other sessions are terminated. The
+// kit's servers start closed.
+Deno.test("a server that is closed to clients", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", TRUST_APP);
     await primary.instance.query("create role app login");
@@ -302,7 +314,8 @@ Deno.test("a server that is closed to clients (R22)", (t) =>
     });
   }));
 
-Deno.test("endSessions() terminates clients, but not walsenders (R22)", () =>
+// endSessions() returns how many clients remain.
+Deno.test("endSessions() terminates clients, but not walsenders", () =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", TRUST_APP);
     await primary.instance.query("create role app login");
@@ -318,6 +331,7 @@ Deno.test("endSessions() terminates clients, but not walsenders (R22)", () =>
     const remaining = await primary.instance.sessions.endSessions(LIMIT);
 
     assertEquals(remaining, 0);
+    // The driver reports either the server's last error or the closed socket, whichever it sees first.
     assert([ADMIN_SHUTDOWN, "CONNECTION_CLOSED"].includes(await errorCode));
     const status = await statusOf(primary);
     assertEquals(status.sessions, 0);
@@ -330,7 +344,7 @@ async function countUnauthenticated({ instance, dataDir }: TestInstance): Promis
   return pidsIn(dataDir).length - listed.length - 1;
 }
 
-Deno.test("endSessions() terminates a client that has not authenticated yet (R22)", () =>
+Deno.test("endSessions() terminates a client that has not authenticated yet", () =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", TRUST_APP);
     await reconfigure(primary, ACCEPTING_CLIENTS);
@@ -346,7 +360,8 @@ Deno.test("endSessions() terminates a client that has not authenticated yet (R22
   }));
 
 // barrier() commits a transaction, and returns its LSN once the synchronous standbys have confirmed it.
-Deno.test("synchronous replication (R20, T8)", (t) =>
+// A primary opens only after that (R20), and commits ignore a new list of standbys for a moment (T8).
+Deno.test("synchronous replication", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
@@ -362,11 +377,13 @@ Deno.test("synchronous replication (R20, T8)", (t) =>
       await waitUntil("a commit waits", () => instance.isCommitWaiting(LIMIT));
     });
 
-    await t.step("probe() does not wait for the absent standby (R9)", async () => {
+    // R9: otherwise a dead standby would depose a healthy primary.
+    await t.step("probe() does not wait for the absent standby", async () => {
       assertEquals((await instance.status.probe(LIMIT)).kind, "ok");
     });
 
     await t.step("barrier() times out on the absent standby, leaving no commit waiting", async () => {
+      // The commit would wait forever, so any short timeout will do.
       const error = await assertRejects(() => instance.barrier({ timeoutMs: 200 }), InstanceError);
 
       assertEquals(error.code, "timeout");
@@ -416,7 +433,8 @@ async function lastCheckpointOf({ instance }: TestInstance): Promise<{ timeline:
   return present(row, "a row");
 }
 
-Deno.test("ensureCheckpoint() (T17)", (t) =>
+// T17: until the first checkpoint after a promotion, pg_rewind may wrongly find nothing to do.
+Deno.test("ensureCheckpoint()", (t) =>
   withInstances(async (kit) => {
     const server = await kit.standby("b", await kit.primary("a"));
 
@@ -454,7 +472,8 @@ async function startBusyBackend(kit: InstanceKit, server: TestInstance): Promise
   return present(backend, "a row").pid;
 }
 
-Deno.test("if a backend has outlived its postmaster (R23)", (t) =>
+// R23: a server counts as stopped only once none of its processes works in the data directory.
+Deno.test("if a backend has outlived its postmaster", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a", TRUST_APP);
     const { instance } = server;
@@ -493,24 +512,24 @@ Deno.test("if the postmaster freezes", (t) =>
     const server = await kit.primary("a");
     const { instance } = server;
 
-    await t.step("probe() changes from ok to hung (R9)", async () => {
+    await t.step("probe() changes from ok to hung", async () => {
       assertEquals((await instance.status.probe(LIMIT)).kind, "ok");
 
       Deno.kill(await postmasterPidOf(server), "SIGSTOP");
-      // A probe relies on the previous ping for a tenth of its timeout.
+      // A probe relies on the previous ping for a tenth of its timeout: 50 ms for the next one. Wait longer than that.
       await pause(systemClock(), 100);
 
       assertEquals((await instance.status.probe({ timeoutMs: 500 })).kind, "hung");
     });
 
-    await t.step("stop() kills it (R23)", async () => {
+    await t.step("stop() kills it", async () => {
       await instance.stop("immediate");
 
       assertEquals(instance.processes.isOccupied(), false);
     });
   }));
 
-Deno.test("probe() reports a stopped server as gone even if postmaster.pid is unreadable (R9)", () =>
+Deno.test("probe() reports a stopped server as gone even if postmaster.pid is unreadable", () =>
   withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     // A directory cannot be read as a file. It must be gone again before the kit stops the server.

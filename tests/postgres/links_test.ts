@@ -5,6 +5,8 @@
  * reports in advance the "obstacles", files that would make a clone fail. Secrets are the node's keys, which are never
  * copied. The steps of a test share its servers.
  *
+ * `writeRow()` inserts an ID into a test table, and `readRows()` returns all of its IDs.
+ *
  * @module
  */
 import { assert, assertEquals, assertRejects } from "@std/assert";
@@ -88,6 +90,7 @@ Deno.test("a clone of a data directory with links", (t) =>
     });
 
     await t.step("has no links to data itself", async () => {
+      // `linkedStorage` would name a link among the data files.
       assertEquals((await inspectFiles(clone.instance.data)).linkedStorage, null);
     });
 
@@ -154,6 +157,7 @@ Deno.test("an obstacle is named in advance, and in the errors of a listing and a
     const clone = await kit.make("b");
 
     const linkTo = (target: string) => (path: string) => Deno.symlink(target, path);
+    // The OIDs from 90001 on are arbitrary, and unused.
     const cases = [
       { name: "a dangling link", file: "base/90001", create: linkTo(missing) },
       { name: "a link to itself", file: "base/90002", create: linkTo("90002") },
@@ -232,6 +236,7 @@ Deno.test("a major upgrade accepts links to configuration, WAL and temporary sta
     await checkLinkedStorage(server.instance);
   }));
 
+// base/1 is the database template1, and 1259 is its catalog pg_class.
 for (const [what, path] of [["table", "base/1/1259"], ["database", "base/1"], ["commit log", "pg_xact"]] as const) {
   Deno.test(`a major upgrade refuses a linked ${what}`, () =>
     withInstances(async (kit) => {
@@ -292,10 +297,12 @@ Deno.test(
       const result = await rewind(target, source);
 
       assertEquals(result, { kind: "done" });
+      // "present" means that the data directory is usable.
       assertEquals((await target.instance.data.inspect()).kind, "present");
       await target.instance.files.render(following(source, "a"));
       await target.instance.start();
       await waitUntil("the target has caught up", () => hasReplayedAll(target, source));
+      // The target has lost its own row 3, and gained the source's row 2.
       assertEquals(await readRows(target), [1, 2]);
     }),
 );

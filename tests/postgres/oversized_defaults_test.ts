@@ -55,6 +55,7 @@ Deno.test("reading the defaults of a server where some are oversized", (t) =>
     await createHostileDatabase(primary);
     await primary.instance.query(`create role other; alter role other set client_min_messages = error;
       alter role other set synchronous_commit = off; alter role other set app.tenant = 1`);
+    // Each call runs ALTER … SET application_name as the owner, with a value of OVERSIZED_BYTES (20 MB).
     await setOversizedDefault(primary, `role ${HOSTILE}`);
     await setOversizedDefault(primary, `database ${HOSTILE}`);
 
@@ -70,6 +71,7 @@ Deno.test("reading the defaults of a server where some are oversized", (t) =>
       await t.step("queryServer() still finds another role that hides warnings", async () => {
         const { hiddenWarnings } = await queryServer(query, PROGRAMS.major);
 
+        // Its client_min_messages is `error`.
         assertEquals(hiddenWarnings, [{ role: "other", database: null }]);
       });
 
@@ -103,6 +105,7 @@ Deno.test("a login to a database with an oversized default", (t) =>
     await t.step("is refused before a session begins", async () => {
       const sessionsBefore = await countSessions(primary);
 
+      // The error advises this remedy.
       await assertRejects(logIn, InstanceError, `ALTER DATABASE "${HOSTILE}" RESET ALL`);
 
       assertEquals(await countSessions(primary), sessionsBefore);
@@ -134,6 +137,7 @@ Deno.test("an oversized default of the database postgres does not keep the agent
 
     await setOversizedDefault(primary, "database postgres");
 
+    // This logs in to the database postgres as the agent, and throws if it is refused.
     await primary.instance.connections.session(LIMIT, (run) => run("select"));
   }));
 
@@ -153,6 +157,7 @@ Deno.test("DatabaseSearch finds the defaults of roles with non-ASCII names", (t)
       const facts = await new DatabaseSearch(() => instance, systemClock()).run(database);
 
       await t.step(`it reads a small default in the database ${database}`, () => {
+        // movePresetOf() returns a role's default for pgraft.move_sessions.
         assertEquals(movePresetOf(facts, encodeRawText("zoë")), "off");
         assertEquals(hasUnreadDefaults(facts, encodeRawText("zoë")), false);
       });
@@ -205,6 +210,7 @@ Deno.test("DatabaseSearch accepts a view that joins many wide tables", () =>
 
     const facts = await new DatabaseSearch(() => instance, systemClock()).run("postgres");
 
+    // A blocker is something in the database that keeps the router from moving its sessions.
     assertEquals(facts.blockers, []);
   }));
 
@@ -223,6 +229,7 @@ Deno.test("the agent's connection limits the size of messages", (t) =>
       const error = await assertRejects(() => instance.query(`select repeat('x', ${TWO_MB})::int`), InstanceError);
 
       assertEquals(error.code, "no_connection");
+      // Any bound far below TWO_MB would do.
       assert(error.message.length < 1000, "the error quotes the oversized value");
     });
 

@@ -14,7 +14,7 @@ async function postmasterOf({ instance }: TestInstance): Promise<number> {
   return postmaster.pid;
 }
 
-/** Starts to wait for a process, and returns a function that says whether its exit was detected. */
+/** Calls `waitForExit()` in the background. The returned function says whether that has resolved to true. */
 function watchExit(server: TestInstance, pid: number): () => boolean {
   let isDetected = false;
   void server.instance.processes.waitForExit(pid).then((result) => {
@@ -23,7 +23,8 @@ function watchExit(server: TestInstance, pid: number): () => boolean {
   return () => isDetected;
 }
 
-Deno.test("if the postmaster is killed while a backend survives (R23)", (t) =>
+// A server counts as stopped only once all of its processes are gone (rule R23 in docs/internals/rules.md).
+Deno.test("if the postmaster is killed while a backend survives", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a");
     const pid = await postmasterOf(server);

@@ -1,6 +1,7 @@
 /**
  * A hot standby cannot run with a lower max_connections, or a similar limit, than its primary. pgraft starts every
- * server as a standby, so lowering such a limit needs a promotion with hot_standby off.
+ * server as a standby, so lowering such a limit needs a promotion with hot_standby off (trap T30 in
+ * docs/internals/rules.md).
  *
  * Each server starts with `HIGH_LIMITS`, and a primary on timeline 2. The steps of a test share its servers, and run in
  * order.
@@ -26,8 +27,10 @@ import {
 const LIMIT = { timeoutMs: LIMIT_MS };
 const HIGH_MAX_CONNECTIONS = 130;
 const DEFAULT_MAX_CONNECTIONS = 100;
+/** Both are above PostgreSQL's defaults, which allow no prepared transactions. */
 const HIGH_LIMITS = new Map([["max_connections", `${HIGH_MAX_CONNECTIONS}`], ["max_prepared_transactions", "5"]]);
 const LIMIT_NAMES = ["max_connections", "max_prepared_transactions"];
+/** Any timeline above the primary's would do. */
 const NEW_TIMELINE = 9;
 
 async function settingOf({ instance }: TestInstance, name: string): Promise<number> {
@@ -68,7 +71,7 @@ async function reloadAfterPromotion({ instance }: TestInstance): Promise<void> {
   });
 }
 
-Deno.test("lowering the limits of a primary (T30)", (t) =>
+Deno.test("lowering the limits of a primary", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a", { parameters: HIGH_LIMITS });
     await writeRow(server, 1);
@@ -106,7 +109,7 @@ Deno.test("lowering the limits of a primary (T30)", (t) =>
     });
   }));
 
-Deno.test("lowering the limits of a primary and its standby (T30)", (t) =>
+Deno.test("lowering the limits of a primary and its standby", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", { parameters: HIGH_LIMITS });
     const standby = await kit.standby("b", primary, { parameters: HIGH_LIMITS });
@@ -143,12 +146,13 @@ Deno.test("lowering the limits of a primary and its standby (T30)", (t) =>
     });
   }));
 
-Deno.test("after a refused promotion with lower limits, the server starts as it was before (T30)", () =>
+Deno.test("after a refused promotion with lower limits, the server starts as it was before", () =>
   withInstances(async (kit) => {
     const server = await kit.primary("a", { parameters: HIGH_LIMITS });
     await writeRow(server, 1);
     await configureDefaults(server);
     await restartAsStandby(server);
+    // A promotion needs a new timeline, so asking for the current one fails.
     const currentTimeline = 2;
     await assertRejects(() => promoteWithLowerLimits(server, currentTimeline));
 
@@ -159,7 +163,7 @@ Deno.test("after a refused promotion with lower limits, the server starts as it 
     assert((await server.instance.status.observe(LIMIT)).inRecovery);
   }));
 
-Deno.test("if a prepared transaction needs the old max_prepared_transactions (T30)", (t) =>
+Deno.test("if a prepared transaction needs the old max_prepared_transactions", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a", { parameters: HIGH_LIMITS });
     const { instance } = server;
@@ -174,9 +178,11 @@ Deno.test("if a prepared transaction needs the old max_prepared_transactions (T3
 
     await t.step("an ordinary promotion keeps the old limit", async () => {
       await instance.start();
+      // This makes the promotion choose NEW_TIMELINE.
       await instance.wal.createFillerHistory(NEW_TIMELINE);
       await instance.promote(LIMIT);
 
+      // This is the value in HIGH_LIMITS.
       assertEquals(await settingOf(server, "max_prepared_transactions"), 5);
     });
 

@@ -51,6 +51,7 @@ Deno.test(name, { ignore }, (t) =>
     await t.step("waits until a lagging standby has the row", async () => {
       await pauseReplay(standby);
 
+      // Not awaited yet, since the recipe blocks until replay resumes.
       const output = runRecipe({ writer: primary, reader: standby });
       await waitUntil("the reader waits", () => hasSleepingSession(standby));
       await query(standby, "select pg_wal_replay_resume()");

@@ -3,6 +3,11 @@
  * has changed. `STANDALONE` has no upstream, and rejects clients. "Drift" lists the owned parameters whose running
  * value differs from the rendered one. The steps of a test share its servers, and run in order.
  *
+ * Rules in docs/internals/rules.md:
+ * - R24: a crashed primary must not restart by itself, so restart_after_crash is off.
+ * - R25: any start outside pgraft gives a standby that is closed to clients.
+ * - R27: pgraft reverts changes to the parameters that it owns, such as primary_conninfo and fsync.
+ *
  * @module
  */
 import { assert, assertEquals, assertNotEquals, assertNotMatch } from "@std/assert";
@@ -33,7 +38,7 @@ async function settingOf({ instance }: TestInstance, name: string): Promise<stri
   return row?.value;
 }
 
-Deno.test("render() and ALTER SYSTEM (R27)", (t) =>
+Deno.test("render() and ALTER SYSTEM", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a");
     const { instance } = server;
@@ -78,7 +83,7 @@ Deno.test("render() and ALTER SYSTEM (R27)", (t) =>
     });
   }));
 
-Deno.test("ALTER SYSTEM cannot override the parameters on the server's command line (R24, R27)", () =>
+Deno.test("ALTER SYSTEM cannot override the parameters on the server's command line", () =>
   withInstances(async (kit) => {
     const server = await kit.primary("a");
     await server.instance.query("alter system set fsync = off");
@@ -98,7 +103,7 @@ Deno.test("a user's parameter", (t) =>
     const server = await kit.primary("a", {
       parameters: new Map([
         ["work_mem", "9MB"],
-        ["max_wal_senders", "17"],
+        ["max_wal_senders", "17"], // pgraft's minimum for this and the next is 10.
         ["max_replication_slots", "2"],
         ["FSYNC", "off"],
         ["search_path", `"a'b", public`],
@@ -141,7 +146,7 @@ async function startWithPgCtl({ options: { binaries, runDir }, dataDir, port }: 
   assert(success, new TextDecoder().decode(stderr));
 }
 
-Deno.test("a former primary that is started with pg_ctl (R25)", (t) =>
+Deno.test("a former primary that is started with pg_ctl", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a", { hbaRules: [{ name: "all", rule: "host all all all trust" }] });
     const { instance } = server;
@@ -170,6 +175,7 @@ Deno.test("a former primary that is started with pg_ctl (R25)", (t) =>
     });
   }));
 
+// keepClosed() writes the files that make any start outside pgraft give a closed standby.
 Deno.test("keepClosed() moves a foreign pg_hba.conf to a backup, which a second call does not overwrite", () =>
   withInstances(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
@@ -182,7 +188,7 @@ Deno.test("keepClosed() moves a foreign pg_hba.conf to a backup, which a second 
     assertNotMatch(await Deno.readTextFile(`${dataDir}/pg_hba.conf`), /trust/);
   }));
 
-/** The end of `PASSWORD`, which no escaping changes. */
+/** The end of `PASSWORD`, which no escaping changes. The kit also uses that password for replication. */
 const PASSWORD_END = "et-9f3";
 
 function linesWithPassword(texts: readonly string[]): string[] {
@@ -228,11 +234,14 @@ async function usePasswords(kit: InstanceKit): Promise<{ processLists: string[];
 
 Deno.test("passwords stay secret", (t) =>
   withInstances(async (kit) => {
+    // The kit puts the data directory of a server a at a/, and its run directory at a.run/.
     const readFiles = (...paths: string[]) => Promise.all(paths.map((path) => Deno.readTextFile(join(kit.root, path))));
 
     const { processLists, log } = await usePasswords(kit);
 
     await t.step("no program shows one in the process list", () => {
+      // The samples prove something only if they have caught each program. `--single` marks the server that runs the
+      // setup script.
       const programs = ["initdb", "--single"];
       if (PROGRAMS.hasBaseBackup) programs.push("pg_basebackup");
       if (PROGRAMS.hasRewind) programs.push("pg_rewind");
@@ -277,7 +286,8 @@ async function slotsOf({ instance }: TestInstance): Promise<string[]> {
   return rows.map(({ name }) => name);
 }
 
-Deno.test("setSlots() replaces pgraft's slots (T23)", (t) =>
+// pgraft's slots are those named pgraft_*. A missing one delays a standby (trap T23 in docs/internals/rules.md).
+Deno.test("setSlots() replaces pgraft's slots", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);

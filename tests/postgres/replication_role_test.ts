@@ -30,6 +30,7 @@ function rolesNamed(...names: readonly string[]): ReplicationRoles {
   return new Map(names.map((name) => [name, createScramVerifier(name)]));
 }
 
+/** Calls `setReplicationRoles()`, which returns the roles from which it has revoked REPLICATION. */
 function setRoles({ instance }: TestInstance, roles: ReplicationRoles): Promise<string[]> {
   return instance.logins.setReplicationRoles(roles, LIMIT);
 }
@@ -134,6 +135,7 @@ Deno.test("after a role's password is changed", (t) =>
     });
 
     await t.step("the old password is rejected", async () => {
+      // The old password is the role's name, which loginErrorOf() sends by default.
       assertMatch(await loginErrorOf(primary, ROLE_1), /authentication failed/);
     });
 
@@ -157,6 +159,7 @@ Deno.test("a removed role that cannot be dropped, because it owns objects, is di
     await setRoles(primary, rolesNamed(ROLE_1));
 
     const { replicationRoles } = await primary.instance.status.observe(LIMIT);
+    // ROLE_2 still exists, but no longer counts as a member's role.
     assertEquals([...replicationRoles.keys()], [ROLE_1]);
     assertMatch(await loginErrorOf(primary, ROLE_2), LOGIN_REJECTED);
   }));
@@ -188,6 +191,7 @@ Deno.test("if member 2 streams under a name of member 1", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     const standby = await kit.standby("b", primary);
+    // Only the first number, the member's ID, matters here.
     const ownName = "pgraft_2_0_1";
     const roles = rolesNamed(ROLE_1, ROLE_2);
     await setRoles(primary, roles);

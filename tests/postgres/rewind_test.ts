@@ -5,6 +5,9 @@
  * "present" while it can be used. `STANDALONE` is a configuration without an upstream, and `createFillerHistory(n)`
  * makes the next promotion choose timeline n. The steps of a test share its servers, and run in order.
  *
+ * Numbers such as R29 and T42 are rules and traps in docs/internals/rules.md. R29 covers most tests here: a data
+ * directory that has diverged is rewound if possible, and cloned otherwise.
+ *
  * @module
  */
 import { assert, assertEquals, assertGreater, assertMatch } from "@std/assert";
@@ -31,6 +34,7 @@ import { segmentOf, segmentOfName } from "../../pg/instance/wal/file_names.ts";
 const LIMIT = { timeoutMs: LIMIT_MS };
 /** The kit's servers have small WAL segments. */
 const SEGMENT_BYTES = 1024 * 1024;
+/** Any timeline above 2, on which the kit's primaries start, would do. */
 const NEW_PRIMARY_TIMELINE = 6;
 
 type Rewind = Instance["rejoin"]["rewind"];
@@ -45,85 +49,8 @@ interface DivergedPair extends Pair {
   readonly switchLsn: number;
 }
 
-/** Promotes a standby while its primary still runs. Both have row 1, and only the new primary has row 2. */
-async function startSplitBrain(kit: InstanceKit): Promise<DivergedPair> {
-  const oldPrimary = await kit.primary("a");
-  await writeRow(oldPrimary, 1);
-  const newPrimary = await kit.standby("b", oldPrimary);
-  await waitUntil("the standby has the row", () => hasReplayedAll(newPrimary, oldPrimary));
-
-  const { instance } = newPrimary;
-  await instance.files.render(STANDALONE);
-  await instance.reload();
-  await waitUntil("the walreceiver has exited", async () => (await instance.status.observe(LIMIT)).receiver === null);
-  await instance.slots.setSlots(["pgraft_a"]);
-  await instance.wal.createFillerHistory(NEW_PRIMARY_TIMELINE);
-  await instance.promote(LIMIT);
-  await writeRow(newPrimary, 2);
-
-  const { switchLsn } = present(await instance.wal.history(NEW_PRIMARY_TIMELINE), "a history");
-  return { oldPrimary, newPrimary, switchLsn };
-}
-
-async function crash({ instance }: TestInstance): Promise<void> {
-  await instance.stop("immediate");
-  await instance.files.render(STANDALONE);
-}
-
-/** Crashes a server, lets it recover as a standby, and stops it cleanly, as pgraft does with an old primary (R12). */
-async function crashAndRecover(server: TestInstance): Promise<void> {
-  await crash(server);
-  await server.instance.start();
-  await server.instance.stop("fast");
-}
-
-/** Creates a running new primary with the rows 1 and 2, and a stopped old primary with the rows 1 and 3. */
-async function diverge(kit: InstanceKit): Promise<DivergedPair> {
-  const pair = await startSplitBrain(kit);
-  await writeRow(pair.oldPrimary, 3);
-  await crashAndRecover(pair.oldPrimary);
-  return pair;
-}
-
-function addressOf({ port }: TestInstance): { host: string; port: number } {
-  return { host: "127.0.0.1", port };
-}
-
-function rewind({ oldPrimary, newPrimary }: Pair, options: Partial<Parameters<Rewind>[0]> = {}): ReturnType<Rewind> {
-  // The reason says why the old primary's data may be destroyed.
-  const defaults = { source: addressOf(newPrimary), reason: { kind: "scratch" }, ...LOGIN, ...LIMIT } as const;
-  return oldPrimary.instance.rejoin.rewind({ ...defaults, ...options });
-}
-
-async function dataStateOf({ instance }: TestInstance): Promise<string> {
-  return (await instance.data.inspect()).kind;
-}
-
-async function startFollowing({ oldPrimary, newPrimary }: Pair): Promise<void> {
-  await oldPrimary.instance.files.render(following(newPrimary, "a"));
-  await oldPrimary.instance.start();
-  await waitUntil("the old primary streams", () => isStreaming(oldPrimary));
-  await waitUntil("the old primary has caught up", () => hasReplayedAll(oldPrimary, newPrimary));
-}
-
-/** Asserts that a rewind makes the old primary a streaming standby with exactly the new primary's rows. */
-async function assertRewinds(pair: Pair): Promise<void> {
-  // pg_rewind sees the source's new timeline only after a checkpoint.
-  await pair.newPrimary.instance.checkpoint(LIMIT);
-
-  assertEquals(await rewind(pair), { kind: "done" });
-
-  assert(await pathExists(`${pair.oldPrimary.dataDir}/standby.signal`));
-  await startFollowing(pair);
-  assertEquals(await readRows(pair.oldPrimary), [1, 2]);
-}
-
-/** Registers a test that is skipped without pg_rewind. */
-function testRewind(name: string, test: (kit: InstanceKit, t: Deno.TestContext) => Promise<void>): void {
-  Deno.test(name, { ignore: !PROGRAMS.hasRewind }, (t) => withInstances((kit) => test(kit, t)));
-}
-
 testRewind("if the old primary has two commits of its own (R29)", async (kit, t) => {
+  // Both primaries run, and have row 1. The new one also has row 2. Their timelines fork at `switchLsn`.
   const pair = await startSplitBrain(kit);
   const { oldPrimary, switchLsn } = pair;
   await writeRow(oldPrimary, 3);
@@ -138,6 +65,7 @@ testRewind("if the old primary has two commits of its own (R29)", async (kit, t)
     assertGreater(discarded.bytes, 0);
   });
 
+  // assertRewinds() rewinds and starts the old primary, and expects exactly the rows 1 and 2 there.
   await t.step("rewind() discards them", () => assertRewinds(pair));
 });
 
@@ -154,7 +82,9 @@ async function removeWalUpTo({ instance, dataDir }: TestInstance, lsn: number): 
   }
 }
 
+// T42: pg_rewind keeps the old timeline's segment at the fork, which recovery reads if the new one's is missing.
 testRewind("rewind() removes the discarded WAL even if the source has lost the fork's segment (T42)", async (kit) => {
+  // The old primary is stopped, and has committed row 3 after the fork.
   const pair = await diverge(kit);
   await removeWalUpTo(pair.newPrimary, pair.switchLsn);
 
@@ -165,6 +95,7 @@ testRewind("rewind() removes the discarded WAL even if the source has lost the f
   assertEquals(remaining?.commits ?? 0, 0);
 });
 
+// T18: pg_rewind needs a cleanly stopped target.
 testRewind("rewind() recovers a crashed primary first (T18, R29)", async (kit) => {
   const pair = await startSplitBrain(kit);
   await writeRow(pair.oldPrimary, 3);
@@ -173,6 +104,7 @@ testRewind("rewind() recovers a crashed primary first (T18, R29)", async (kit) =
   await assertRewinds(pair);
 });
 
+// R9: the probe is a commit, which does not wait for standbys.
 testRewind("rewind() works if only a health probe has diverged, which changes no page (R9, R29)", async (kit) => {
   const pair = await startSplitBrain(kit);
   const { oldPrimary, switchLsn } = pair;
@@ -192,6 +124,7 @@ testRewind("rewind() leaves the data unchanged if it cannot reach its source", a
   assertEquals(result.kind, "not_started");
   assertEquals(await dataStateOf(pair.oldPrimary), "present");
   await pair.oldPrimary.instance.start();
+  // It still has its own row 3, and not the new primary's row 2.
   assertEquals(await readRows(pair.oldPrimary), [1, 3]);
 });
 
@@ -204,6 +137,7 @@ testRewind("rewind() leaves the data usable if its source refuses the connection
     source.port = pair.oldPrimary.port;
   };
 
+  // The dry run reports progress once it has connected, so only the real run gets the closed port.
   const result = await rewind(pair, { source, onProgress: switchToClosedPort });
 
   assertEquals(result.kind, "not_started");
@@ -232,6 +166,7 @@ testRewind("if a rewind is aborted after it has begun (R29)", async (kit, t) => 
     await oldPrimary.instance.rejoin.clone(cloneFrom(newPrimary));
 
     await startFollowing(pair);
+    // These are the new primary's rows.
     assertEquals(await readRows(oldPrimary), [1, 2]);
   });
 
@@ -279,16 +214,19 @@ testRewind("a hanging pg_rewind occupies the data directory until it is aborted 
   assertEquals(processes.isOccupied(), false);
 });
 
+// R48: a member that returns from a lost site can be on a timeline that the others have never seen.
 testRewind("if the old primary is on a higher timeline than its source (R48)", async (kit, t) => {
   const pair = await diverge(kit);
   const { oldPrimary, newPrimary, switchLsn } = pair;
   await oldPrimary.instance.start();
+  // Any higher timeline would do.
   await oldPrimary.instance.wal.createFillerHistory(NEW_PRIMARY_TIMELINE + 2);
   await oldPrimary.instance.promote(LIMIT);
   await oldPrimary.instance.stop("fast");
   await newPrimary.instance.checkpoint(LIMIT);
 
   await t.step("rewind() rejects a later fork than the caller expects", async () => {
+    // The real fork is one byte later than this bound.
     const result = await rewind(pair, { latestForkLsn: switchLsn - 1 });
 
     assertEquals(result, { kind: "failed", why: "pg_rewind reported a later point of divergence than expected" });
@@ -297,11 +235,13 @@ testRewind("if the old primary is on a higher timeline than its source (R48)", a
   await t.step("without that bound, rewind() leaves no WAL of the higher timeline", async () => {
     await assertRewinds(pair);
 
+    // Just after the fork, the WAL is the new primary's.
     assertEquals(await oldPrimary.instance.wal.timelineAt(switchLsn + 1), NEW_PRIMARY_TIMELINE);
   });
 });
 
-Deno.test("stopReceiving() terminates a walreceiver that waits at the end of a timeline (T39)", () =>
+// T39: such a walreceiver survives an empty primary_conninfo.
+Deno.test("stopReceiving() terminates a walreceiver that waits at the end of a timeline", () =>
   withInstances(async (kit) => {
     // Without a rewind, the old primary cannot switch to the new timeline.
     const { oldPrimary: { instance }, newPrimary } = await diverge(kit);
@@ -315,3 +255,81 @@ Deno.test("stopReceiving() terminates a walreceiver that waits at the end of a t
 
     assertEquals(await observeReceiver(), null);
   }));
+
+/** Promotes a standby while its primary still runs. Both have row 1, and only the new primary has row 2. */
+async function startSplitBrain(kit: InstanceKit): Promise<DivergedPair> {
+  const oldPrimary = await kit.primary("a");
+  await writeRow(oldPrimary, 1);
+  const newPrimary = await kit.standby("b", oldPrimary);
+  await waitUntil("the standby has the row", () => hasReplayedAll(newPrimary, oldPrimary));
+
+  const { instance } = newPrimary;
+  await instance.files.render(STANDALONE);
+  await instance.reload();
+  await waitUntil("the walreceiver has exited", async () => (await instance.status.observe(LIMIT)).receiver === null);
+  await instance.slots.setSlots(["pgraft_a"]);
+  await instance.wal.createFillerHistory(NEW_PRIMARY_TIMELINE);
+  await instance.promote(LIMIT);
+  await writeRow(newPrimary, 2);
+
+  const { switchLsn } = present(await instance.wal.history(NEW_PRIMARY_TIMELINE), "a history");
+  return { oldPrimary, newPrimary, switchLsn };
+}
+
+/** Creates a running new primary with the rows 1 and 2, and a stopped old primary with the rows 1 and 3. */
+async function diverge(kit: InstanceKit): Promise<DivergedPair> {
+  const pair = await startSplitBrain(kit);
+  await writeRow(pair.oldPrimary, 3);
+  await crashAndRecover(pair.oldPrimary);
+  return pair;
+}
+
+async function crash({ instance }: TestInstance): Promise<void> {
+  await instance.stop("immediate");
+  await instance.files.render(STANDALONE);
+}
+
+/** Crashes a server, lets it recover as a standby, and stops it cleanly, as pgraft does with an old primary (R12). */
+async function crashAndRecover(server: TestInstance): Promise<void> {
+  await crash(server);
+  await server.instance.start();
+  await server.instance.stop("fast");
+}
+
+function addressOf({ port }: TestInstance): { host: string; port: number } {
+  return { host: "127.0.0.1", port };
+}
+
+function rewind({ oldPrimary, newPrimary }: Pair, options: Partial<Parameters<Rewind>[0]> = {}): ReturnType<Rewind> {
+  // The reason says why the old primary's data may be destroyed.
+  const defaults = { source: addressOf(newPrimary), reason: { kind: "scratch" }, ...LOGIN, ...LIMIT } as const;
+  return oldPrimary.instance.rejoin.rewind({ ...defaults, ...options });
+}
+
+/** Asserts that a rewind makes the old primary a streaming standby with exactly the new primary's rows. */
+async function assertRewinds(pair: Pair): Promise<void> {
+  // pg_rewind sees the source's new timeline only after a checkpoint.
+  await pair.newPrimary.instance.checkpoint(LIMIT);
+
+  assertEquals(await rewind(pair), { kind: "done" });
+
+  assert(await pathExists(`${pair.oldPrimary.dataDir}/standby.signal`));
+  await startFollowing(pair);
+  assertEquals(await readRows(pair.oldPrimary), [1, 2]);
+}
+
+async function startFollowing({ oldPrimary, newPrimary }: Pair): Promise<void> {
+  await oldPrimary.instance.files.render(following(newPrimary, "a"));
+  await oldPrimary.instance.start();
+  await waitUntil("the old primary streams", () => isStreaming(oldPrimary));
+  await waitUntil("the old primary has caught up", () => hasReplayedAll(oldPrimary, newPrimary));
+}
+
+async function dataStateOf({ instance }: TestInstance): Promise<string> {
+  return (await instance.data.inspect()).kind;
+}
+
+/** Registers a test that is skipped without pg_rewind. */
+function testRewind(name: string, test: (kit: InstanceKit, t: Deno.TestContext) => Promise<void>): void {
+  Deno.test(name, { ignore: !PROGRAMS.hasRewind }, (t) => withInstances((kit) => test(kit, t)));
+}

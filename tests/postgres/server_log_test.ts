@@ -1,3 +1,9 @@
+/**
+ * Tests the rotation of PostgreSQL's log. Once the log exceeds `maxBytes`, `rotate()` copies it to `server.log.1`,
+ * empties it, and returns true. Older copies move up by one number.
+ *
+ * @module
+ */
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
@@ -24,6 +30,7 @@ Deno.test("rotation of a server's log into three files", (t) =>
     const server = await kit.primary("a", { serverLog: { maxBytes: MAX_BYTES, files: 3 } });
     const { serverLog } = server.instance;
     const path = join(server.options.runDir, "server.log");
+    // That is more than the files can keep.
     const rotations = 4;
     const lastLine = rotations * LINES_PER_FILE;
 
@@ -55,6 +62,7 @@ Deno.test("rotation of a server's log into three files", (t) =>
     await t.step("the three files have the newest lines without a gap", async () => {
       const texts = await Promise.all([`${path}.2`, `${path}.1`, path].map((file) => Deno.readTextFile(file)));
 
+      // The two rotated files are full, and the current one has only `lastLine`.
       const firstLine = lastLine - 2 * LINES_PER_FILE;
       const expected = Array.from({ length: lastLine - firstLine + 1 }, (_, index) => firstLine + index);
       assertEquals(texts.flatMap(numbersIn), expected);

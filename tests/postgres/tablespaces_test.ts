@@ -48,60 +48,7 @@ const OTHER_VERSION = "PG_13_202007201";
 /** The reason why a test may destroy data. */
 const SCRATCH = { kind: "scratch" } as const;
 
-/** Creates the tablespace `space`, and returns its location. */
-async function createTablespace(kit: InstanceKit, { instance }: TestInstance): Promise<string> {
-  const location = join(kit.root, "space");
-  await Deno.mkdir(location);
-  await instance.query(`create tablespace space location '${location}'`);
-  return location;
-}
-
-/** Starts a primary with the row 7 in a tablespace, and returns that tablespace's location. */
-async function primaryWithTablespace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {
-  const source = await kit.primary("a");
-  const location = await createTablespace(kit, source);
-  await source.instance.query("create table public.t (id int) tablespace space");
-  await source.instance.query("insert into public.t values (7)");
-  await source.instance.slots.setSlots(["pgraft_b"]);
-  return { source, location };
-}
-
-async function locationOf({ dataDir }: TestInstance): Promise<string> {
-  const locations = await tablespaceLocations(dataDir);
-  assertEquals(locations.length, 1);
-  return present(locations[0], "a tablespace");
-}
-
-function assertIsCloneSubdirectory(path: string, location: string): void {
-  assertEquals(dirname(path), location);
-  assertMatch(basename(path), /^pgraft-[0-9a-f]{8}$/);
-}
-
-async function startStreaming(standby: TestInstance, source: TestInstance): Promise<void> {
-  await standby.instance.files.render(following(source, "b"));
-  await standby.instance.start();
-  await waitUntil("the standby streams", () => isStreaming(standby));
-  await waitUntil("the standby has caught up", () => hasReplayedAll(standby, source));
-}
-
-/** A link that gives one tablespace another location, as if the source were on another host. */
-function relocating(from: string, to: string): Link {
-  return rewriting(({ header, data }) => {
-    if (header.type !== "begin") return { header, data };
-    // The length must stay, because it determines the numbers of the batches.
-    assertEquals(from.length, to.length);
-    return { header, data: new TextEncoder().encode(new TextDecoder().decode(data).replace(from, to)) };
-  });
-}
-
-/** A link that runs a statement on the source once the copy has begun. */
-function runningDuringCopy({ instance }: TestInstance, sql: string): Link {
-  return rewriting(async (frame) => {
-    if (frame.header.type === "begin") await instance.query(sql);
-    return frame;
-  });
-}
-
+/** A primary with the row 7 in a tablespace, whose clones are given another location, as if on another host. */
 interface RemoteSource {
   readonly source: TestInstance;
   readonly sourceLocation: string;
@@ -110,28 +57,6 @@ interface RemoteSource {
   readonly wholeClone: CloneOptions;
   /** Breaks off after all files have been sent. */
   readonly interruptedClone: CloneOptions;
-}
-
-/** Like `primaryWithTablespace()`, but as if on another host. `path` must be as long as "space". */
-async function remoteSource(kit: InstanceKit, path = "other"): Promise<RemoteSource> {
-  const { source, location: sourceLocation } = await primaryWithTablespace(kit);
-  const location = join(kit.root, path);
-  const relocate = relocating(sourceLocation, location);
-  const wholeClone = cloneFrom(source, relocate);
-  const interruptedClone = cloneFrom(source, (bytes) => cutBefore("end")(relocate(bytes)));
-  return { source, sourceLocation, location, wholeClone, interruptedClone };
-}
-
-/** Imitates an unmount, which leaves an empty mount point. */
-async function unmount(mountPoint: string): Promise<void> {
-  await Deno.rename(mountPoint, `${mountPoint}.disk`);
-  await Deno.mkdir(mountPoint);
-}
-
-/** Brings back the files from before `unmount()`, and hides those that were written since. */
-async function mountAgain(mountPoint: string): Promise<void> {
-  await Deno.rename(mountPoint, `${mountPoint}.hidden`);
-  await Deno.rename(`${mountPoint}.disk`, mountPoint);
 }
 
 Deno.test("listNonEmptyUnlogged() lists only this version's unlogged tables in a tablespace", () =>
@@ -159,6 +84,7 @@ Deno.test("listNonEmptyUnlogged() lists only this version's unlogged tables in a
 
 Deno.test("repeated clones of a tablespace whose location is in use", (t) =>
   withInstances(async (kit) => {
+    // The source's table t is in the tablespace, and has the row 7.
     const { source, location } = await primaryWithTablespace(kit);
     const sourceNames = await listNames(location);
     const target = await kit.make("b");
@@ -204,6 +130,7 @@ Deno.test("repeated clones of a tablespace whose location is in use", (t) =>
     });
 
     await t.step("after dropOld(), the location has only the source's files and the second subdirectory", async () => {
+      // The argument says why the old data may go. The upstream's member ID is arbitrary.
       await data.dropOld({ kind: "clone_streams", upstream: 1 });
 
       const added = (await listNames(location)).filter((name) => !sourceNames.includes(name));
@@ -224,6 +151,7 @@ Deno.test(
       assertEquals(await readRows(clone), [7]);
       await original.instance.stop("fast");
 
+      // The clone's tablespace is a subdirectory of the original's, and pg_rewind deletes what its source lacks.
       const source = { host: "127.0.0.1", port: clone.port };
       const result = await original.instance.rejoin.rewind({ reason: SCRATCH, ...LOGIN, source, timeoutMs: 60_000 });
 
@@ -251,6 +179,7 @@ Deno.test("a clone into a location with an unfinished clone", (t) =>
       assertEquals(await listNames(location), await listNames(sourceLocation));
       await target.instance.files.render(STANDALONE);
       await target.instance.start();
+      // This is the source's only row.
       assertEquals(await readRows(target), [7]);
     });
 
@@ -271,6 +200,7 @@ Deno.test("a clone reuses the tablespace directory", (t) =>
     const { source, sourceLocation, location, wholeClone, interruptedClone } = await remoteSource(kit);
     const target = await kit.make("b");
     const { data, rejoin } = target.instance;
+    // This clone breaks off after all files have been sent, and leaves them at `location`.
     await assertRejects(() => rejoin.clone(interruptedClone));
     const version = present((await listNames(sourceLocation))[0], "a version directory");
     // While the directory is open, a new one cannot get its inode.
@@ -359,6 +289,7 @@ Deno.test("an interrupted clone's files are not used if the next clone was made 
 
     await mountAgain(location);
 
+    // The outdated files now hide the new clone's, so there must be a reason not to start the server.
     assertNotEquals(await data.whyNotMounted(), null);
   }));
 
@@ -417,6 +348,7 @@ for (const oldData of ["with", "without"]) {
       await source.instance.query(`create tablespace one location '${shared}/pgraft-0123abcd'`);
       await source.instance.query(`create tablespace two location '${shared}'`);
       const relocateOne = relocating(shared, join(kit.root, "other"));
+      // Each pass replaces one occurrence of the path.
       const relocateBoth: Link = (bytes) => relocateOne(relocateOne(bytes));
       const target = oldData === "with" ? await kit.initialized("b") : await kit.make("b");
 
@@ -525,6 +457,7 @@ for (const [fate, applyFate] of Object.entries(FATES)) {
 
         const error = await assertRejects(() => rejoin.clone(options), InstanceError);
 
+        // The pattern is "lacks the tablespace with OID …".
         assertMatch(error.message, INSTANCE.sourceLacksTablespace);
         assertEquals(hasBegun, false);
       });
@@ -546,3 +479,79 @@ Deno.test("a standby is a valid source although a tablespace of the old data has
 
     assertEquals(await tablespaceLocations(data.path), []);
   }));
+
+/** Creates the tablespace `space`, and returns its location. */
+async function createTablespace(kit: InstanceKit, { instance }: TestInstance): Promise<string> {
+  const location = join(kit.root, "space");
+  await Deno.mkdir(location);
+  await instance.query(`create tablespace space location '${location}'`);
+  return location;
+}
+
+/** Starts a primary with the row 7 in a tablespace, and returns that tablespace's location. */
+async function primaryWithTablespace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {
+  const source = await kit.primary("a");
+  const location = await createTablespace(kit, source);
+  await source.instance.query("create table public.t (id int) tablespace space");
+  await source.instance.query("insert into public.t values (7)");
+  await source.instance.slots.setSlots(["pgraft_b"]);
+  return { source, location };
+}
+
+/** Like `primaryWithTablespace()`, but as if on another host. `path` must be as long as "space". */
+async function remoteSource(kit: InstanceKit, path = "other"): Promise<RemoteSource> {
+  const { source, location: sourceLocation } = await primaryWithTablespace(kit);
+  const location = join(kit.root, path);
+  const relocate = relocating(sourceLocation, location);
+  const wholeClone = cloneFrom(source, relocate);
+  const interruptedClone = cloneFrom(source, (bytes) => cutBefore("end")(relocate(bytes)));
+  return { source, sourceLocation, location, wholeClone, interruptedClone };
+}
+
+/** A link that gives one tablespace another location, as if the source were on another host. */
+function relocating(from: string, to: string): Link {
+  return rewriting(({ header, data }) => {
+    if (header.type !== "begin") return { header, data };
+    // The length must stay, because it determines the numbers of the batches.
+    assertEquals(from.length, to.length);
+    return { header, data: new TextEncoder().encode(new TextDecoder().decode(data).replace(from, to)) };
+  });
+}
+
+/** A link that runs a statement on the source once the copy has begun. */
+function runningDuringCopy({ instance }: TestInstance, sql: string): Link {
+  return rewriting(async (frame) => {
+    if (frame.header.type === "begin") await instance.query(sql);
+    return frame;
+  });
+}
+
+async function locationOf({ dataDir }: TestInstance): Promise<string> {
+  const locations = await tablespaceLocations(dataDir);
+  assertEquals(locations.length, 1);
+  return present(locations[0], "a tablespace");
+}
+
+function assertIsCloneSubdirectory(path: string, location: string): void {
+  assertEquals(dirname(path), location);
+  assertMatch(basename(path), /^pgraft-[0-9a-f]{8}$/);
+}
+
+async function startStreaming(standby: TestInstance, source: TestInstance): Promise<void> {
+  await standby.instance.files.render(following(source, "b"));
+  await standby.instance.start();
+  await waitUntil("the standby streams", () => isStreaming(standby));
+  await waitUntil("the standby has caught up", () => hasReplayedAll(standby, source));
+}
+
+/** Imitates an unmount, which leaves an empty mount point. */
+async function unmount(mountPoint: string): Promise<void> {
+  await Deno.rename(mountPoint, `${mountPoint}.disk`);
+  await Deno.mkdir(mountPoint);
+}
+
+/** Brings back the files from before `unmount()`, and hides those that were written since. */
+async function mountAgain(mountPoint: string): Promise<void> {
+  await Deno.rename(mountPoint, `${mountPoint}.hidden`);
+  await Deno.rename(`${mountPoint}.disk`, mountPoint);
+}

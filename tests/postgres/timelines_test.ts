@@ -31,19 +31,21 @@ async function removeSegment(
   await Deno.remove(join(dataDir, "pg_wal", file.name));
 }
 
-// It finds the start of the unbroken WAL that ends at a given LSN. The steps share a server, and run in order.
+// oldestWalLsn() finds the start of the unbroken WAL that ends at a given LSN. The steps share a server, and run in
+// order.
 Deno.test("oldestWalLsn()", (t) =>
   withInstances(async (kit) => {
     const server = await kit.primary("a");
     const { wal } = server.instance;
-    await fillSegments(server, 4);
+    const completeSegments = 4;
+    await fillSegments(server, completeSegments);
     const endLsn = await flushLsnOf(server);
 
     await t.step("reaches back over all segments if none is missing", async () => {
       const oldestLsn = await wal.oldestWalLsn(endLsn);
 
       assert(oldestLsn !== null);
-      assertGreaterOrEqual(endLsn - oldestLsn, 4 * SEGMENT_BYTES);
+      assertGreaterOrEqual(endLsn - oldestLsn, completeSegments * SEGMENT_BYTES);
     });
 
     await t.step("stops after a missing segment", async () => {
@@ -51,11 +53,14 @@ Deno.test("oldestWalLsn()", (t) =>
 
       const oldestLsn = await wal.oldestWalLsn(endLsn);
 
+      // The current segment has the last byte before `endLsn`. One segment lies between it and the gap.
       const currentSegmentLsn = Math.floor((endLsn - 1) / SEGMENT_BYTES) * SEGMENT_BYTES;
       assertEquals(oldestLsn, currentSegmentLsn - SEGMENT_BYTES);
     });
 
     await t.step("returns null for an LSN beyond the server's WAL", async () => {
-      assertEquals(await wal.oldestWalLsn(2 ** 50), null);
+      const farLsn = 2 ** 50;
+
+      assertEquals(await wal.oldestWalLsn(farLsn), null);
     });
   }));

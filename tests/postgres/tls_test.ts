@@ -35,70 +35,9 @@ interface Certificates {
   readonly ca: string;
 }
 
-async function openssl(args: readonly string[]): Promise<void> {
-  await runTool(["openssl", ...args]);
-}
-
-/** Creates a CA called `name`, and a server certificate that it has signed for `names`. */
-async function createCertificates(kit: InstanceKit, name: string, names = "IP:127.0.0.1"): Promise<Certificates> {
-  const pathOf = (file: string): string => join(kit.root, `${name}.${file}`);
-  const newKey = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
-  await openssl([
-    ...["req", "-x509", ...newKey, "-days", "2", "-subj", `/CN=${name}`],
-    ...["-keyout", pathOf("ca.key"), "-out", pathOf("ca.crt")],
-  ]);
-  await openssl([
-    ...["req", ...newKey, "-subj", "/CN=server", "-addext", `subjectAltName=${names}`],
-    ...["-keyout", pathOf("key"), "-out", pathOf("csr")],
-  ]);
-  await openssl([
-    ...["x509", "-req", "-in", pathOf("csr"), "-days", "2", "-CAcreateserial", "-copy_extensions", "copy"],
-    ...["-CA", pathOf("ca.crt"), "-CAkey", pathOf("ca.key"), "-out", pathOf("crt")],
-  ]);
-  return { cert: pathOf("crt"), key: pathOf("key"), ca: pathOf("ca.crt") };
-}
-
-function replicationOf({ instance }: TestInstance): Promise<{ name: string; ssl: boolean }[]> {
-  return instance.query(
-    "select application_name as name, ssl from pg_stat_replication join pg_stat_ssl using (pid) order by 1",
-  );
-}
-
-async function hasTlsStandby(primary: TestInstance, standbyName: string): Promise<boolean> {
-  return (await replicationOf(primary)).some(({ name, ssl }) => name === standbyName && ssl);
-}
-
-/** Starts a standby, and waits until its log has the reason why it does not stream. */
-async function assertCannotStream(standby: TestInstance, primary: TestInstance, why: string): Promise<void> {
-  await standby.instance.files.render(following(primary, "refused"));
-  await standby.instance.start();
-  const log = join(standby.options.runDir, "server.log");
-  await waitUntil(why, async () => (await Deno.readTextFile(log)).includes(why));
-  assertEquals(await isStreaming(standby), false);
-}
-
-async function logInWithoutTls({ port }: TestInstance, database: string): Promise<void> {
-  const login = { user: LOGIN.replicationUser, pass: PASSWORD };
-  const sql = postgres({ host: "127.0.0.1", port, database, ...login, ssl: false, onnotice: () => {} });
-  try {
-    await sql.unsafe("select 1");
-  } finally {
-    await sql.end({ timeout: 0 });
-  }
-}
-
-/** Promotes a standby, writes a row that its primary lacks, and stops it. */
-async function diverge(standby: TestInstance): Promise<void> {
-  await standby.instance.stop("fast");
-  await standby.instance.files.render(STANDALONE);
-  await standby.instance.start();
-  await standby.instance.promote(LIMIT);
-  await writeRow(standby, 2);
-  await standby.instance.stop("fast");
-}
-
 Deno.test("a primary with a certificate", (t) =>
   withInstances(async (kit) => {
+    // Each call creates a CA of the given name, and a certificate for 127.0.0.1 that it has signed.
     const tls = await createCertificates(kit, "ours");
     const primary = await kit.primary("a", { tls, hbaRules: [{ name: "all", rule: "host all all all trust" }] });
     await writeRow(primary, 1);
@@ -120,6 +59,7 @@ Deno.test("a primary with a certificate", (t) =>
       const stranger = await kit.make("c", { tls: await createCertificates(kit, "theirs") });
       await stranger.instance.rejoin.clone(cloneFrom(primary));
 
+      // The text is expected in the standby's server log.
       await assertCannotStream(stranger, primary, "certificate verify failed");
     });
 
@@ -127,6 +67,7 @@ Deno.test("a primary with a certificate", (t) =>
       await primary.instance.files.render({ ...STANDALONE, hba: "open" });
       await primary.instance.reload();
 
+      // pgraft's own pg_hba rules come before the user's, in every database.
       await assertRejects(() => logInWithoutTls(primary, "postgres"), Error, "pg_hba.conf rejects connection");
       await assertRejects(() => logInWithoutTls(primary, "template1"), Error, "pg_hba.conf rejects connection");
     });
@@ -161,6 +102,7 @@ Deno.test("a standby rejects a certificate of its CA that names another host", (
     const standby = await kit.make("b", { tls });
     await standby.instance.rejoin.clone(cloneFrom(primary));
 
+    // The standby connects to 127.0.0.1.
     await assertCannotStream(standby, primary, "does not match host name");
   }));
 
@@ -230,3 +172,65 @@ Deno.test("a missing CA file is rejected with the name of its setting", () =>
 
     assertMatch(error.message, /^tls_ca in .*No such file.*Correct/);
   }));
+
+/** Creates a CA called `name`, and a server certificate that it has signed for `names`. */
+async function createCertificates(kit: InstanceKit, name: string, names = "IP:127.0.0.1"): Promise<Certificates> {
+  const pathOf = (file: string): string => join(kit.root, `${name}.${file}`);
+  const newKey = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
+  await openssl([
+    ...["req", "-x509", ...newKey, "-days", "2", "-subj", `/CN=${name}`],
+    ...["-keyout", pathOf("ca.key"), "-out", pathOf("ca.crt")],
+  ]);
+  await openssl([
+    ...["req", ...newKey, "-subj", "/CN=server", "-addext", `subjectAltName=${names}`],
+    ...["-keyout", pathOf("key"), "-out", pathOf("csr")],
+  ]);
+  await openssl([
+    ...["x509", "-req", "-in", pathOf("csr"), "-days", "2", "-CAcreateserial", "-copy_extensions", "copy"],
+    ...["-CA", pathOf("ca.crt"), "-CAkey", pathOf("ca.key"), "-out", pathOf("crt")],
+  ]);
+  return { cert: pathOf("crt"), key: pathOf("key"), ca: pathOf("ca.crt") };
+}
+
+async function openssl(args: readonly string[]): Promise<void> {
+  await runTool(["openssl", ...args]);
+}
+
+function replicationOf({ instance }: TestInstance): Promise<{ name: string; ssl: boolean }[]> {
+  return instance.query(
+    "select application_name as name, ssl from pg_stat_replication join pg_stat_ssl using (pid) order by 1",
+  );
+}
+
+async function hasTlsStandby(primary: TestInstance, standbyName: string): Promise<boolean> {
+  return (await replicationOf(primary)).some(({ name, ssl }) => name === standbyName && ssl);
+}
+
+/** Starts a standby, and waits until its log has the reason why it does not stream. */
+async function assertCannotStream(standby: TestInstance, primary: TestInstance, why: string): Promise<void> {
+  await standby.instance.files.render(following(primary, "refused"));
+  await standby.instance.start();
+  const log = join(standby.options.runDir, "server.log");
+  await waitUntil(why, async () => (await Deno.readTextFile(log)).includes(why));
+  assertEquals(await isStreaming(standby), false);
+}
+
+async function logInWithoutTls({ port }: TestInstance, database: string): Promise<void> {
+  const login = { user: LOGIN.replicationUser, pass: PASSWORD };
+  const sql = postgres({ host: "127.0.0.1", port, database, ...login, ssl: false, onnotice: () => {} });
+  try {
+    await sql.unsafe("select 1");
+  } finally {
+    await sql.end({ timeout: 0 });
+  }
+}
+
+/** Promotes a standby, writes a row that its primary lacks, and stops it. */
+async function diverge(standby: TestInstance): Promise<void> {
+  await standby.instance.stop("fast");
+  await standby.instance.files.render(STANDALONE);
+  await standby.instance.start();
+  await standby.instance.promote(LIMIT);
+  await writeRow(standby, 2);
+  await standby.instance.stop("fast");
+}

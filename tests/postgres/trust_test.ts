@@ -22,6 +22,7 @@ import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
+/** The SQLSTATE of a terminated session. */
 const ADMIN_SHUTDOWN = "57P01";
 /** Everyone logs in without a password, except for the role `archiver`. */
 const RULES = {
@@ -69,7 +70,8 @@ Deno.test("the agent runs no function that a user has planted in the schema publ
     await primary.instance.query("create role bob login");
     const bob = await loginAs(kit, primary, "bob");
     const traceFile = join(standby.options.runDir, "trace");
-    // If a superuser calls this function, it promotes bob on a primary, and creates a file on a standby.
+    // For an array of text, this function is a better match than PostgreSQL's own unnest(anyarray).
+    // If a superuser calls it, it promotes bob on a primary, and creates a file on a standby.
     await bob.unsafe(`create function public.unnest(text[]) returns setof text language plpgsql as $$
        begin
          if pg_is_in_recovery() then
@@ -128,6 +130,7 @@ Deno.test("the agent's session ignores the defaults that a database's owner has 
     });
 
     await t.step("statement_timeout", async () => {
+      // The sleep of 10 ms exceeds dave's timeout of 1 ms.
       const rows = await query("select current_setting('statement_timeout') as timeout from pg_sleep(0.01)");
 
       assertEquals(rows, [{ timeout: "0" }]);
@@ -171,6 +174,7 @@ Deno.test("a statement that has timed out in the agent stops waiting for its loc
     kit.defer(() => holder.end());
     await holder.run("begin", [], LIMIT_MS);
     await holder.run("create role pgraft_replication_4", [], LIMIT_MS);
+    // The verifier is a dummy, and the timeout is arbitrary, since the lock is never released.
     const verifiersByRole = new Map([["pgraft_replication_4", "SCRAM-SHA-256$1"]]);
 
     await assertRejects(() => instance.logins.setReplicationRoles(verifiersByRole, { timeoutMs: 500 }), InstanceError);
@@ -181,7 +185,8 @@ Deno.test("a statement that has timed out in the agent stops waiting for its loc
     });
   }));
 
-Deno.test("setSlots() takes its slots' names back from a user's logical or temporary slot (T23)", () =>
+// A standby needs its slot to stream without delay (trap T23 in docs/internals/rules.md).
+Deno.test("setSlots() takes its slots' names back from a user's logical or temporary slot", () =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", { ...RULES, parameters: new Map([["wal_level", "logical"]]) });
     await primary.instance.query("create role mallory login replication");
@@ -193,6 +198,7 @@ Deno.test("setSlots() takes its slots' names back from a user's logical or tempo
     await primary.instance.slots.setSlots(["pgraft_2", "pgraft_3"]);
 
     const { slots } = await primary.instance.status.observe(LIMIT);
+    // The status lists only permanent physical slots, so these are not mallory's.
     assertEquals(slots.toSorted(), ["pgraft_2", "pgraft_3"]);
   }));
 
@@ -206,6 +212,7 @@ async function imitateAgent(sql: postgres.Sql): Promise<void> {
 async function beginLoginAsArchiver({ port }: TestInstance): Promise<Deno.TcpConn> {
   const conn = await Deno.connect({ hostname: "127.0.0.1", port });
   const parameters = new TextEncoder().encode("user\0archiver\0\0");
+  // The length counts its own four bytes, and the four of the version.
   const length = [0, 0, 0, 8 + parameters.length];
   const protocolVersion3 = [0, 3, 0, 0];
   await conn.write(Uint8Array.of(...length, ...protocolVersion3, ...parameters));
@@ -217,8 +224,9 @@ function countPendingLogins({ dataDir }: TestInstance): number {
   return pidsIn(dataDir).filter((pid) => titleOf(pid).includes("authentication")).length;
 }
 
-// endSessions() spares the agent, standbys and PostgreSQL's own processes. It returns how many clients remain.
-Deno.test("endSessions() terminates a client in disguise (R22)", (t) =>
+// endSessions() spares the agent, standbys and PostgreSQL's own processes. It returns how many clients remain. A
+// server counts as closed to clients only once that is 0 (rule R22 in docs/internals/rules.md).
+Deno.test("endSessions() terminates a client in disguise", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a", RULES);
     const { instance } = primary;
@@ -236,6 +244,7 @@ Deno.test("endSessions() terminates a client in disguise (R22)", (t) =>
       const remaining = await instance.sessions.endSessions(LIMIT);
 
       assertEquals(remaining, 0);
+      // The driver reports either the server's last error or the closed socket, whichever it sees first.
       assert([ADMIN_SHUTDOWN, "CONNECTION_CLOSED"].includes(await errorCode));
     });
 

@@ -15,15 +15,18 @@ import {
 } from "../kits/pg/instance/instance_kit.ts";
 import { titleOf } from "../../pg/instance/host/processes.ts";
 
+/** PostgreSQL's default. */
 const MAX_CONNECTIONS = 100;
 /** The most connections that the agent keeps open. */
 const AGENT_CONNECTIONS = 4;
+/** The major version is in the upper 16 bits. */
 const PROTOCOL_VERSION_3 = 196_608;
 
 /** Sends a startup message, and never answers the request for a password. */
 async function beginLogin({ port }: TestInstance): Promise<Deno.TcpConn> {
   const conn = await Deno.connect({ hostname: "127.0.0.1", port });
   const parameters = "user\0pgraft_replication\0database\0postgres\0\0";
+  // The packet begins with its length and the protocol's version, of four bytes each.
   const packet = new Uint8Array(8 + parameters.length);
   new DataView(packet.buffer).setUint32(0, packet.length);
   new DataView(packet.buffer).setUint32(4, PROTOCOL_VERSION_3);
@@ -34,6 +37,7 @@ async function beginLogin({ port }: TestInstance): Promise<Deno.TcpConn> {
 
 /** Begins more logins than the server allows, and waits until they hold all slots but the agent's. */
 async function fillSlotsWithLogins(kit: InstanceKit, server: TestInstance): Promise<void> {
+  // The surplus of five is arbitrary.
   for (let count = 0; count < MAX_CONNECTIONS + 5; count++) {
     const conn = await beginLogin(server);
     kit.defer(() => conn.close());
@@ -52,11 +56,12 @@ Deno.test("the agent can log in, with a warning, while unauthenticated clients h
     const session = await server.instance.open({ timeoutMs: LIMIT_MS });
     kit.defer(() => session.end());
 
+    // The session has a backend, so its login has succeeded.
     assertGreater(session.pid, 0);
     assertMatch(server.log.join("\n"), /connection_slots_exhausted/);
   }));
 
-Deno.test("authentication_timeout is ten seconds by default", () =>
+Deno.test("pgraft lowers authentication_timeout from PostgreSQL's minute to ten seconds", () =>
   withInstances(async (kit) => {
     const { instance } = await kit.primary("short");
 

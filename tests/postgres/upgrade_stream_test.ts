@@ -2,6 +2,9 @@
  * In a major upgrade, `upgradeFrames()` streams the primary's upgraded directory to a standby. If the
  * primary swaps its directories meanwhile, the standby must not take the transfer for complete.
  *
+ * Rule R44 in docs/internals/rules.md: each member builds its new directory beside the old one, and swaps them only
+ * once the upgrade is committed.
+ *
  * @module
  */
 import { assertEquals, assertRejects } from "@std/assert";
@@ -9,7 +12,7 @@ import { decodeDataFrames } from "../../pg/instance/mod.ts";
 import { upgradeFrames, type UpgradeMessage } from "../../pg/upgrade/stream.ts";
 import { withInstances } from "../kits/pg/instance/instance_kit.ts";
 
-Deno.test("upgradeFrames() (R44)", (t) =>
+Deno.test("upgradeFrames()", (t) =>
   withInstances(async (kit) => {
     const { instance, dataDir } = await kit.primary("a");
     await instance.stop("fast");

@@ -57,6 +57,7 @@ Deno.test("the WAL directories of repeated clones", (t) =>
     const { data, rejoin } = target.instance;
 
     await t.step("a clone leaves no WAL directory of a crashed clone", async () => {
+      // A crashed clone leaves its staging directory, and a WAL directory that was made for it.
       await Deno.mkdir(data.staging);
       await data.walDisk.place(data.staging);
 
@@ -67,6 +68,7 @@ Deno.test("the WAL directories of repeated clones", (t) =>
     const firstWal = await walOf(data.path);
 
     await t.step("an interrupted clone leaves no WAL directory", async () => {
+      // The stream from the source breaks just before its last frame.
       await assertRejects(() => rejoin.clone(cloneFrom(source, cutBefore("end"))));
 
       await assertHasOnly(walDir, [firstWal]);
@@ -91,6 +93,7 @@ Deno.test("the WAL directories of repeated clones", (t) =>
       await target.instance.stop("fast");
       await data.dropOld(SCRATCH);
 
+      // This renames the data directory by appending `.aside`.
       const movedPath = await data.moveAside("aside");
 
       assertEquals(await walOf(movedPath), secondWal);
@@ -101,9 +104,11 @@ Deno.test("the WAL directories of repeated clones", (t) =>
 
       await data.removeData(SCRATCH);
 
+      // The third clone's WAL is gone. What remains belongs to the directory that was moved aside.
       await assertHasOnly(walDir, [secondWal]);
     });
 
+    // dropOld() also looks for WAL directories that no data directory links to.
     await t.step("the WAL of the directory that was moved aside is not reported as orphaned", async () => {
       await data.dropOld(SCRATCH);
 

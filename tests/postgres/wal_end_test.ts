@@ -4,6 +4,11 @@
  *
  * `retentionBytes()` decides how much WAL replication slots may retain.
  *
+ * Rules in docs/internals/rules.md:
+ * - R37: a failover needs no SQL, so the end of WAL comes from the files.
+ * - R38: damaged WAL must be noticed, so that a better copy of the data is not destroyed.
+ * - R41: slots retain the WAL that a member needs to rejoin.
+ *
  * @module
  */
 import { assertEquals, assertGreater, assertGreaterOrEqual } from "@std/assert";
@@ -19,6 +24,100 @@ const LIMIT = { timeoutMs: LIMIT_MS };
 const SEGMENT_BYTES = 1024 * 1024;
 const SECTOR_BYTES = 512;
 const GB = 2 ** 30;
+
+Deno.test("findWalEnd() after a crash", (t) =>
+  withInstances(async (kit) => {
+    const server = await kit.primary("a");
+    await server.instance.checkpoint(LIMIT);
+    // Near its end, this WAL has one record that spans about ten segments.
+    await writeVariedWal(server);
+    const { flushLsn, timeline } = await server.instance.status.observe(LIMIT);
+    await server.instance.stop("immediate");
+
+    const intactEnd = await findWalEnd(server, { run: "intact" });
+
+    await t.step("finds all flushed WAL", () => {
+      assertGreaterOrEqual(intactEnd.lsn, present(flushLsn, "a flush LSN"));
+      assertEquals(intactEnd.timeline, timeline);
+      assertEquals(intactEnd.isShort, false);
+    });
+
+    await t.step("stops before a zeroed sector, where PostgreSQL's recovery does", async () => {
+      // Four segments before the end is within the long record. The second sector leaves the page's header alone.
+      const segmentLsn = (segmentOf(intactEnd.lsn, SEGMENT_BYTES) - 4) * SEGMENT_BYTES;
+      await zeroSectorAt(server, segmentLsn + SECTOR_BYTES);
+
+      const end = await findWalEnd(server, { run: "damaged" });
+
+      assertGreater(segmentLsn, end.lsn);
+      assertEquals(end.lsn, await recoveredLsn(server));
+    });
+  }));
+
+Deno.test("findWalEnd() reads the files again after the server has run, even with the same cache key", () =>
+  withInstances(async (kit) => {
+    const server = await kit.primary("a");
+    await server.instance.stop("fast");
+    const cachedEnd = await findWalEnd(server, { run: "stopped" });
+    await server.instance.start();
+    await server.instance.stop("fast");
+    // The last record, the shutdown checkpoint, is longer than 64 bytes, so this damages it.
+    await zeroSectorAt(server, cachedEnd.lsn - 64);
+
+    const end = await findWalEnd(server, { run: "stopped" });
+
+    // A cached result would still include the damaged record.
+    assertGreater(cachedEnd.lsn, end.lsn);
+  }));
+
+Deno.test("findWalEnd() ignores an old record after the end of WAL, as in a recycled file", (t) =>
+  withInstances(async (kit) => {
+    const server = await kit.primary("a");
+    const { instance } = server;
+    await instance.checkpoint(LIMIT);
+    await instance.query("select pg_switch_wal()", [], LIMIT);
+    await writeRow(server, 1);
+    const { timeline } = await instance.status.observe(LIMIT);
+    await instance.stop("immediate");
+    const { lsn } = await findWalEnd(server, { run: "intact" });
+
+    // A record with a valid checksum now follows the end. The end must stay at `lsn`.
+    await copyFirstRecordTo(server, lsn);
+
+    await t.step("if the replay position is unknown", async () => {
+      const end = await instance.wal.findWalEnd({ run: "stopped", replayLsn: null });
+
+      assertEquals(end, { lsn, timeline, isShort: false });
+    });
+
+    await t.step("if replay has reached the old record", async () => {
+      const end = await instance.wal.findWalEnd({ run: "replayed", replayLsn: lsn });
+
+      assertEquals(end, { lsn, timeline, isShort: false });
+    });
+  }));
+
+/** `neededGb` is the WAL that the synchronous standbys still need. */
+function retainedGb({ spaceGb, neededGb }: { spaceGb: number; neededGb: number }): number {
+  return retentionBytes(spaceGb * GB, neededGb * GB) / GB;
+}
+
+Deno.test("retentionBytes() gives half of the space while less than a quarter is needed", () => {
+  assertEquals(retainedGb({ spaceGb: 100, neededGb: 0 }), 50);
+  assertEquals(retainedGb({ spaceGb: 100, neededGb: 24 }), 50);
+});
+
+Deno.test("retentionBytes() gives 90% of the space once a quarter is needed", () => {
+  assertEquals(retainedGb({ spaceGb: 100, neededGb: 25 }), 90);
+});
+
+Deno.test("retentionBytes() leaves 2 GB free when it raises the limit", () => {
+  assertEquals(retainedGb({ spaceGb: 10, neededGb: 5 }), 8);
+});
+
+Deno.test("retentionBytes() never gives less than half of the space", () => {
+  assertEquals(retainedGb({ spaceGb: 2, neededGb: 1 }), 1);
+});
 
 /** Writes ordinary records, one that spans about ten segments, one that ends a segment early, and a last commit. */
 async function writeVariedWal({ instance }: TestInstance): Promise<void> {
@@ -65,94 +164,3 @@ async function recoveredLsn({ instance }: TestInstance): Promise<number | null> 
   await instance.stop("immediate");
   return replayLsn;
 }
-
-Deno.test("findWalEnd() after a crash (R37, R38)", (t) =>
-  withInstances(async (kit) => {
-    const server = await kit.primary("a");
-    await server.instance.checkpoint(LIMIT);
-    await writeVariedWal(server);
-    const { flushLsn, timeline } = await server.instance.status.observe(LIMIT);
-    await server.instance.stop("immediate");
-
-    const intactEnd = await findWalEnd(server, { run: "intact" });
-
-    await t.step("finds all flushed WAL", () => {
-      assertGreaterOrEqual(intactEnd.lsn, present(flushLsn, "a flush LSN"));
-      assertEquals(intactEnd.timeline, timeline);
-      assertEquals(intactEnd.isShort, false);
-    });
-
-    await t.step("stops before a zeroed sector, where PostgreSQL's recovery does", async () => {
-      // Four segments before the end is within the long record. The second sector leaves the page's header alone.
-      const segmentLsn = (segmentOf(intactEnd.lsn, SEGMENT_BYTES) - 4) * SEGMENT_BYTES;
-      await zeroSectorAt(server, segmentLsn + SECTOR_BYTES);
-
-      const end = await findWalEnd(server, { run: "damaged" });
-
-      assertGreater(segmentLsn, end.lsn);
-      assertEquals(end.lsn, await recoveredLsn(server));
-    });
-  }));
-
-Deno.test("findWalEnd() reads the files again after the server has run, even with the same cache key (R37)", () =>
-  withInstances(async (kit) => {
-    const server = await kit.primary("a");
-    await server.instance.stop("fast");
-    const cachedEnd = await findWalEnd(server, { run: "stopped" });
-    await server.instance.start();
-    await server.instance.stop("fast");
-    // This is within the last record, the shutdown checkpoint.
-    await zeroSectorAt(server, cachedEnd.lsn - 64);
-
-    const end = await findWalEnd(server, { run: "stopped" });
-
-    assertGreater(cachedEnd.lsn, end.lsn);
-  }));
-
-Deno.test("findWalEnd() ignores an old record after the end of WAL, as in a recycled file (R37)", (t) =>
-  withInstances(async (kit) => {
-    const server = await kit.primary("a");
-    const { instance } = server;
-    await instance.checkpoint(LIMIT);
-    await instance.query("select pg_switch_wal()", [], LIMIT);
-    await writeRow(server, 1);
-    const { timeline } = await instance.status.observe(LIMIT);
-    await instance.stop("immediate");
-    const { lsn } = await findWalEnd(server, { run: "intact" });
-
-    await copyFirstRecordTo(server, lsn);
-
-    await t.step("if the replay position is unknown", async () => {
-      const end = await instance.wal.findWalEnd({ run: "stopped", replayLsn: null });
-
-      assertEquals(end, { lsn, timeline, isShort: false });
-    });
-
-    await t.step("if replay has reached the old record", async () => {
-      const end = await instance.wal.findWalEnd({ run: "replayed", replayLsn: lsn });
-
-      assertEquals(end, { lsn, timeline, isShort: false });
-    });
-  }));
-
-/** `neededGb` is the WAL that the synchronous standbys still need. */
-function retainedGb({ spaceGb, neededGb }: { spaceGb: number; neededGb: number }): number {
-  return retentionBytes(spaceGb * GB, neededGb * GB) / GB;
-}
-
-Deno.test("retentionBytes() gives half of the space while less than a quarter is needed (R41)", () => {
-  assertEquals(retainedGb({ spaceGb: 100, neededGb: 0 }), 50);
-  assertEquals(retainedGb({ spaceGb: 100, neededGb: 24 }), 50);
-});
-
-Deno.test("retentionBytes() gives 90% of the space once a quarter is needed (R41)", () => {
-  assertEquals(retainedGb({ spaceGb: 100, neededGb: 25 }), 90);
-});
-
-Deno.test("retentionBytes() leaves 2 GB free when it raises the limit (R41)", () => {
-  assertEquals(retainedGb({ spaceGb: 10, neededGb: 5 }), 8);
-});
-
-Deno.test("retentionBytes() never gives less than half of the space (R41)", () => {
-  assertEquals(retainedGb({ spaceGb: 2, neededGb: 1 }), 1);
-});
