@@ -1,7 +1,7 @@
 // The router, pgraft's proxy, serves its clients on worker threads of the agent, the pgraft process of a node. The
 // steps run in order: the first stops one such thread on the primary's node, and a later one resumes it.
 
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
@@ -69,8 +69,9 @@ Deno.test("a hung router thread", (t) =>
       assertEquals(await httpStatusOf(primary, "/primary"), 200);
     });
 
-    await t.step("is logged", () => {
-      assertStringIncludes(primary.agent.output(), "code=router_thread_hung");
+    await t.step("is logged", async () => {
+      // A poll of its own writes this line, so the self-test may have reported the hang first.
+      await untilTrue("the hang is logged", () => primary.agent.output().includes("code=router_thread_hung"));
     });
 
     await t.step("leaves the primary writable for direct connections", async () => {
