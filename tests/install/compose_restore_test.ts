@@ -1,7 +1,11 @@
 /**
- * Follows the backup guide on the project's compose.yaml, whose nodes are the services pg1 to pg3. The guide's steps
- * are in `followBackupGuide()`: they take backups, destroy the cluster, and restore it. This file tells them how to do
- * each of those with Docker Compose. `docBlock()` returns a code block of the documentation.
+ * Follows the backup guide on the project's compose.yaml, whose nodes are the services pg1 to pg3.
+ *
+ * The steps are in `followBackupGuide()`, which all installation methods share. They check that backups reach a bucket
+ * and a directory, that a dropped table is recovered, that stock PostgreSQL reads an export, and last that the destroyed
+ * cluster is restored with its data. This file tells them how to do each of those with Docker Compose.
+ *
+ * `docBlock()` returns a code block of the documentation.
  *
  * @module
  */
@@ -42,12 +46,13 @@ containerTest("the backup guide works on compose.yaml", [...DOCKER_PROGRAMS, "mi
   await queryWhenOpen(superuser, "create database shop owner app");
 
   await followBackupGuide(t, {
-    onMember: (script) => runOnNode(shell, script),
-    elsewhere: (script) => runOnEmptyMachine(shell, script),
+    onNode: (script) => runOnNode(shell, script),
+    onEmptyMachine: (script) => runOnEmptyMachine(shell, script),
     s3: { endpoint: "http://s3:9000", region: "us-east-1" },
+    // For a trial restore on the empty machine, without the backup key. The one with the key uses /srv/verified.
     nodeFlags: "--address 127.0.0.1 --dir /srv/unverified",
     destroy: () => destroyCluster(shell),
-    comeBack: (restoreCommand) => restoreCluster(shell, restoreCommand),
+    restoreCluster: (restoreCommand) => restoreCluster(shell, restoreCommand),
   });
 
   await t.step("a restart with PGRAFT_RESTORE_TO still set does not restore again", async () => {
@@ -93,6 +98,7 @@ function untilNodesServe({ container }: DockerShell): Promise<unknown> {
 
 /** Runs commands of the guide in pg2. The guide assumes a Debian host, so this adapts its paths and host name. */
 function runOnNode(shell: DockerShell, script: string): Promise<string> {
+  // The guide's host db1 is a router, which compose.yaml calls db.
   const adapted = script
     .replaceAll("sudo ", "")
     .replaceAll("/var/lib/pgraft", NODE_DIRECTORY)

@@ -268,11 +268,11 @@ Deno.test(needing("the backup guide works on a cluster created by init", "minio"
 
   // The guide's steps are in guide.ts. This test only says how to run their scripts on this kind of installation.
   await followBackupGuide(t, {
-    async onMember(script): Promise<string> {
+    async onNode(script): Promise<string> {
       const exports = `export PGRAFT_CONFIG=${machine.config} PGPASSWORD=$(cat password) PATH=${postgresBinDir}:$PATH`;
       return (await shell.run(`${exports}\n${localized(script)}`)).trim();
     },
-    async elsewhere(script): Promise<string> {
+    async onEmptyMachine(script): Promise<string> {
       await chownToNodeUser(join(root, "backup_keys"));
       return await runWithoutNode(
         repository,
@@ -286,7 +286,7 @@ Deno.test(needing("the backup guide works on a cluster created by init", "minio"
       await oldNode.ended;
       await Deno.remove(machine.directory, { recursive: true });
     },
-    async comeBack(restoreCommand): Promise<void> {
+    async restoreCluster(restoreCommand): Promise<void> {
       machine = shell.machine("new");
       // Root trusts no key that another user can change.
       await shell.run(`chown $(id -u) ${root}/backup_keys\n${localized(restoreCommand)} ${machine.flags}`);

@@ -18,17 +18,17 @@ import { BACKUP } from "../../wording/patterns/backup.ts";
 /** Scripts use the guide's paths and names. An installation either has those, or substitutes its own. */
 export interface GuideSetup {
   /** Runs a script on a database node. The user `app` owns the database `shop`, and needs no password. */
-  onMember(script: string): Promise<string>;
+  onNode(script: string): Promise<string>;
   /** Runs a script as PostgreSQL's user on an empty machine that has the repository and `/media/safe`. */
-  elsewhere(script: string): Promise<string>;
+  onEmptyMachine(script: string): Promise<string>;
   /** The server of the bucket `backups`. Its credentials are in `/media/safe/s3-credentials`. */
   readonly s3: { readonly endpoint: string; readonly region: string };
-  /** Flags for a node that is set up elsewhere. */
+  /** Flags for a node that is set up on the empty machine. */
   readonly nodeFlags: string;
   /** Removes all members, with their data and their configuration. */
   destroy(): Promise<void>;
   /** Restores and starts the cluster, with the guide's command unless the installation has its own method. */
-  comeBack(restoreCommand: string): Promise<void>;
+  restoreCluster(restoreCommand: string): Promise<void>;
 }
 
 const DIRECTORY = "/mnt/backups/shop";
@@ -44,14 +44,14 @@ function eventually(what: string, probe: () => Promise<unknown>): Promise<unknow
 
 function queryAsApp(site: GuideSetup, ...statements: string[]): Promise<string> {
   const commands = statements.map((sql) => `-c "${sql}"`).join(" ");
-  return site.onMember(`psql -h db1 -p 7432 -U app shop -XAtq -v ON_ERROR_STOP=1 ${commands}`);
+  return site.onNode(`psql -h db1 -p 7432 -U app shop -XAtq -v ON_ERROR_STOP=1 ${commands}`);
 }
 
 /** Waits until the present is restorable and no problem is reported. Returns that time. */
 async function untilHealthy(site: GuideSetup): Promise<string> {
   const nowMs = Date.now();
   await eventually("the archive has the present", async () => {
-    const { archive, health, jobs }: BackupsJson = JSON.parse(await site.onMember("pgraft ctl backup list --json"));
+    const { archive, health, jobs }: BackupsJson = JSON.parse(await site.onNode("pgraft ctl backup list --json"));
     assertEquals(health?.problems, []);
     assertEquals(jobs.at(-1)?.state, "done");
     assertGreater(archive?.archived_at_ms ?? 0, nowMs);
@@ -66,15 +66,15 @@ async function runBucketSteps(t: Deno.TestContext, site: GuideSetup): Promise<vo
     // The test restore of each new archive would only take time.
     const regionAndFlags = `${region} --s3-endpoint ${endpoint} --test-interval 0`;
 
-    await site.onMember(docBlock("docs/operate/backups.md#setup-s3", { "eu-west-1": regionAndFlags }));
+    await site.onNode(docBlock("docs/operate/backups.md#setup-s3", { "eu-west-1": regionAndFlags }));
 
     await untilHealthy(site);
   });
 
   await step(t, "another machine lists the bucket's backups with a copy of the key", async () => {
-    await site.onMember(docBlock("docs/operate/backups.md#confirm"));
+    await site.onNode(docBlock("docs/operate/backups.md#confirm"));
 
-    const listing = await site.elsewhere(
+    const listing = await site.onEmptyMachine(
       `export PGRAFT_BACKUP_S3_ENDPOINT=${endpoint} PGRAFT_BACKUP_S3_REGION=${region}
     export PGRAFT_BACKUP_S3_CREDENTIALS_FILE=/media/safe/s3-credentials
     ${docBlock("docs/operate/backups.md#archive-list")}`,
@@ -84,38 +84,38 @@ async function runBucketSteps(t: Deno.TestContext, site: GuideSetup): Promise<vo
   });
 
   await step(t, "backups are turned off", async () => {
-    await site.onMember(docBlock("docs/operate/backups.md#off", { "backup off": "backup off --yes" }));
+    await site.onNode(docBlock("docs/operate/backups.md#off", { "backup off": "backup off --yes" }));
 
     await eventually("backups are off", async () => {
-      assertMatch(await site.onMember("pgraft ctl backup list"), BACKUP.none);
+      assertMatch(await site.onNode("pgraft ctl backup list"), BACKUP.none);
     });
   });
 }
 
 async function runDirectorySteps(t: Deno.TestContext, site: GuideSetup): Promise<void> {
   await step(t, "backups go to a directory", async () => {
-    await site.onMember(docBlock("docs/operate/backups.md#setup"));
+    await site.onNode(docBlock("docs/operate/backups.md#setup"));
 
     await untilHealthy(site);
   });
 
   await step(t, "backups continue after a rotation of the key", async () => {
-    await site.onMember(docBlock("docs/runbooks/rotate-credentials.md#rotate", { rotate: "rotate --yes" }));
+    await site.onNode(docBlock("docs/runbooks/rotate-credentials.md#rotate", { rotate: "rotate --yes" }));
 
     await untilHealthy(site);
   });
 
-  await site.onMember(docBlock("docs/operate/backups.md#confirm"));
-  await site.onMember(docBlock("docs/operate/backups.md#keep"));
+  await site.onNode(docBlock("docs/operate/backups.md#confirm"));
+  await site.onNode(docBlock("docs/operate/backups.md#keep"));
 
   await step(t, "the settings show the retention of the setup", async () => {
-    const settings = await site.onMember(docBlock("docs/operate/backups.md#settings"));
+    const settings = await site.onNode(docBlock("docs/operate/backups.md#settings"));
 
     assertMatch(settings, BACKUP.retentionFromCluster);
   });
 
   await step(t, "the list shows the confirmed key and the kept backup", async () => {
-    const listing = await site.onMember(docBlock("docs/operate/backups.md#list"));
+    const listing = await site.onNode(docBlock("docs/operate/backups.md#list"));
 
     assertMatch(listing, /^Restorable to [^]*is confirmed[^]*end-of-year +kept/);
   });
@@ -131,7 +131,7 @@ async function dropOrders(site: GuideSetup): Promise<string> {
 
 /** Starts a command that opens a read-only copy of the past, waits until it is open, and copies `orders` back. */
 async function copyOrdersBack(site: GuideSetup, restoreCommand: string): Promise<void> {
-  await site.onMember(`said=$(mktemp)
+  await site.onNode(`said=$(mktemp)
       ${restoreCommand.trim()} >$said 2>&1 &
       trap 'kill $! || true; wait; cat $said; rm $said' EXIT
       until grep -q 'is accepting read-only connections' $said; do kill -0 $!; sleep 0.2; done
@@ -160,7 +160,7 @@ async function runDroppedTableSteps(t: Deno.TestContext, site: GuideSetup): Prom
 
 /** Runs a script on the empty machine, with the repository and the key in its environment. */
 function runWithArchive(site: GuideSetup, script: string): Promise<string> {
-  return site.elsewhere(
+  return site.onEmptyMachine(
     `export PGRAFT_BACKUP_REPOSITORY=${DIRECTORY} PGRAFT_BACKUP_KEY_FILE=/media/safe/backup_keys\n${script}`,
   );
 }
@@ -213,35 +213,35 @@ async function runTotalLossSteps(t: Deno.TestContext, site: GuideSetup): Promise
   await step(t, "a restore without the key warns that it cannot detect forgeries", async () => {
     const command = docBlock("docs/runbooks/point-in-time-recovery.md#unverified", BUCKET_TO_DIRECTORY).trim();
 
-    const output = await site.elsewhere(`${command} ${site.nodeFlags}`);
+    const output = await site.onEmptyMachine(`${command} ${site.nodeFlags}`);
 
     assertMatch(output, /forged objects are not detected[^]*--join/);
   });
 
   await step(t, "the destroyed cluster is restored with the application's data", async () => {
-    await site.comeBack(docBlock("docs/runbooks/point-in-time-recovery.md#restore", BUCKET_TO_DIRECTORY).trim());
+    await site.restoreCluster(docBlock("docs/runbooks/point-in-time-recovery.md#restore", BUCKET_TO_DIRECTORY).trim());
     await eventually("the application logs in", () => queryAsApp(site, "select"));
 
     assertEquals(await queryAsApp(site, LEDGER_SUM), SUM_OF_SIX_ROWS);
-    assertEquals(await site.onMember("pgraft ctl kv get greeting"), "hello");
+    assertEquals(await site.onNode("pgraft ctl kv get greeting"), "hello");
   });
 }
 
 /** Saves each script's output for the documentation. The site's shell cannot, as it gets the script rewritten. */
 function savingOutput(site: GuideSetup): GuideSetup {
-  const saving = (where: "onMember" | "elsewhere") => async (script: string): Promise<string> => {
+  const saving = (where: "onNode" | "onEmptyMachine") => async (script: string): Promise<string> => {
     const output = await site[where](script);
     await saveDocOutput([script], 0, output);
     return output;
   };
-  return { ...site, onMember: saving("onMember"), elsewhere: saving("elsewhere") };
+  return { ...site, onNode: saving("onNode"), onEmptyMachine: saving("onEmptyMachine") };
 }
 
 /** Starts with a cluster that has no backup repository, and leaves a restored one. */
 export async function followBackupGuide(t: Deno.TestContext, setup: GuideSetup): Promise<void> {
   const createLedger = "create table if not exists ledger as select generate_series(1, 5) as n";
   await eventually("the application writes", () => queryAsApp(setup, createLedger));
-  await setup.onMember("pgraft ctl kv put greeting hello");
+  await setup.onNode("pgraft ctl kv put greeting hello");
 
   const site = savingOutput(setup);
   await runBucketSteps(t, site);

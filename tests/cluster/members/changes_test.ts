@@ -25,7 +25,7 @@ import { testSteps } from "../ordered_steps.ts";
 const MEMBERS_TIMEOUT_MS = 120_000;
 
 /** Runs a function under write load, and fails if an acknowledged row is lost. It may add to the clients' hosts. */
-async function underGrowingLoad(
+async function assertNoRowLostDuring(
   cluster: PgCluster,
   run: (ledger: Ledger, hosts: WireAddress[]) => Promise<void>,
 ): Promise<void> {
@@ -62,7 +62,7 @@ async function retire(cluster: PgCluster, node: PgNode): Promise<void> {
 
 Deno.test("replacing all three nodes one at a time loses no acknowledged row", () =>
   withPgCluster({}, (cluster) =>
-    underGrowingLoad(cluster, async (ledger, hosts) => {
+    assertNoRowLostDuring(cluster, async (ledger, hosts) => {
       const replacements = [{ oldId: 1, newId: 4 }, { oldId: 2, newId: 5 }, { oldId: 3, newId: 6 }];
 
       for (const { oldId, newId } of replacements) {
@@ -78,7 +78,7 @@ testSteps(
   "a cluster that grows to five nodes",
   {},
   (cluster, step) =>
-    underGrowingLoad(cluster, async (ledger, hosts) => {
+    assertNoRowLostDuring(cluster, async (ledger, hosts) => {
       await step("has two standbys confirm each commit", async () => {
         await addNode(cluster, hosts, 4);
         await addNode(cluster, hosts, 5);
