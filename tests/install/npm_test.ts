@@ -36,8 +36,9 @@ async function startNpmMachine(packages: string): Promise<TestContainer> {
   );
 }
 
-/** Puts npm and npx on the machine's path, and creates the ordinary user `guest`. */
+/** Installs the library that Node.js 26 needs, puts npm and npx on the path, and creates the ordinary user `guest`. */
 async function finishSetup(machine: TestContainer): Promise<void> {
+  await machine.exec("sh", "-ec", "apt-get update; apt-get install -y libatomic1");
   for (const name of ["npm", "npx"]) {
     await machine.exec("ln", "-s", `/opt/npm/bin/${name}-cli.js`, `/usr/local/bin/${name}`);
   }
