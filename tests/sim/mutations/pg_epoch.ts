@@ -215,7 +215,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       old: `this.recordLoaded({ hba: "closing" });`,
       new: `this.recordLoaded({ hba: "closed" });`,
     }],
-    says: "the next one closes",
+    says: "the restarted agent fences the primary",
     seeds: 1,
   },
   {
