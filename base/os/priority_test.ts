@@ -27,21 +27,6 @@ function mayRaisePriority(): boolean {
   return attempt.error === null;
 }
 
-const IF_PRIVILEGED = { ignore: !mayRaisePriority() };
-const IF_UNPRIVILEGED = { ignore: mayRaisePriority() };
-
-Deno.test("setNice() raises the priority, which an ordinary child inherits", IF_PRIVILEGED, () => {
-  using _raised = raisePriority();
-
-  assertEquals(readChildNice({ program: "nice", args: [] }), RAISED_NICE);
-});
-
-Deno.test("setNice() returns the error if it may not raise the priority", IF_UNPRIVILEGED, () => {
-  const error = setNice(RAISED_NICE);
-
-  assertMatch(error ?? "", /EACCES|EPERM|permi/i);
-});
-
 Deno.test("setNice() returns the error for a thread that does not exist", () => {
   const loweredNice = 5; // Lowering the priority needs no privilege.
 
@@ -50,30 +35,45 @@ Deno.test("setNice() returns the error for a thread that does not exist", () => 
   assertMatch(error ?? "", /ESRCH|no such process/i);
 });
 
-Deno.test("resetPriority() returns to normal priority", IF_PRIVILEGED, () => {
-  setNice(RAISED_NICE);
-
-  resetPriority();
-
-  assertEquals(getPriority(), 0);
-});
-
-Deno.test("inNewSession() returns only the child to normal priority", IF_PRIVILEGED, () => {
-  using _raised = raisePriority();
-
-  const childNice = readChildNice(inNewSession("nice", []));
-
-  assertEquals(childNice, 0);
-  assertEquals(getPriority(), RAISED_NICE);
-});
-
-Deno.test("inNewSession() starts the child of an ordinary parent at normalNice()", IF_UNPRIVILEGED, () => {
-  const childNice = readChildNice(inNewSession("nice", []));
-
-  // normalNice() is 0, or the lowest priority in a container. If the tests run lower, the child inherits that.
-  assertEquals(childNice, Math.max(normalNice(), getPriority()));
-});
-
 Deno.test("inNewSession() throws for a missing program", () => {
   assertThrows(() => inNewSession("/no/such/program", []), Deno.errors.NotFound);
 });
+
+// Only one group can apply to a user. The other is not defined, because a skipped test fails in CI.
+if (mayRaisePriority()) {
+  Deno.test("setNice() raises the priority, which an ordinary child inherits", () => {
+    using _raised = raisePriority();
+
+    assertEquals(readChildNice({ program: "nice", args: [] }), RAISED_NICE);
+  });
+
+  Deno.test("resetPriority() returns to normal priority", () => {
+    setNice(RAISED_NICE);
+
+    resetPriority();
+
+    assertEquals(getPriority(), 0);
+  });
+
+  Deno.test("inNewSession() returns only the child to normal priority", () => {
+    using _raised = raisePriority();
+
+    const childNice = readChildNice(inNewSession("nice", []));
+
+    assertEquals(childNice, 0);
+    assertEquals(getPriority(), RAISED_NICE);
+  });
+} else {
+  Deno.test("setNice() returns the error if it may not raise the priority", () => {
+    const error = setNice(RAISED_NICE);
+
+    assertMatch(error ?? "", /EACCES|EPERM|permi/i);
+  });
+
+  Deno.test("inNewSession() starts the child of an ordinary parent at normalNice()", () => {
+    const childNice = readChildNice(inNewSession("nice", []));
+
+    // normalNice() is 0, or the lowest priority in a container. If the tests run lower, the child inherits that.
+    assertEquals(childNice, Math.max(normalNice(), getPriority()));
+  });
+}
