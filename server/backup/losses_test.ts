@@ -211,7 +211,7 @@ for (const [name, file] of Object.entries(BACKUP_DATA_FILES)) {
 }
 
 for (const [which, file] of Object.entries(WAL_FILES)) {
-  Deno.test(`an audit finds no backup usable if WAL is lost for good (${which} object)`, () =>
+  Deno.test(`an audit finds no backup usable if WAL is lost permanently (${which} object)`, () =>
     withForkedArchive(async ({ root, store, lose }) => {
       await lose(file);
 

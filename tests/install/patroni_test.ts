@@ -226,7 +226,7 @@ containerTest(
   (t) => runOnPatroni(t, PLAIN_LAYOUT, createLostStandbySteps()),
 );
 
-/** Steps in which one standby is lost for good. It is never the first machine, which runs the commands. */
+/** Steps in which one standby is lost permanently. It is never the first machine, which runs the commands. */
 function createLostStandbySteps(): Steps {
   let remaining: readonly TestContainer[] = [];
   return {

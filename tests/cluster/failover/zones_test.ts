@@ -96,7 +96,7 @@ testOnCluster("with two zones and a witness", {
       const { primary } = await cluster.untilWritable(epoch);
       assertEquals(zoneOf(primary.id), "a");
       const [latestChange] = await cluster.history();
-      // The way back to zone a is planned, unlike the failover before it.
+      // The return to zone a is planned, unlike the failover before it.
       assertEquals(latestChange?.kind, "switchover");
     }],
   ]),
