@@ -108,9 +108,18 @@ const FAILOVER_SLOT = jsonObject({
   isUsable: "not temporary and invalidation_reason is null and confirmed_flush_lsn is not null",
 });
 
+/**
+ * From PostgreSQL 19 on, dropping the last logical slot turns logical decoding off at `wal_level = replica`. That stops
+ * the slot sync worker, possibly before it has dropped its copy, and keeping the synchronization on cannot remove it.
+ */
+const IS_ORPHANED_COPY = "synced and invalidation_reason is not distinct from 'wal_level_insufficient'";
+
 /** These need PostgreSQL 17. */
 const FAILOVER_SLOT_FIELDS: JsonFields = {
-  failoverSlots: jsonArray(`${FAILOVER_SLOT} order by slot_name`, `${SLOTS} where failover`),
+  failoverSlots: jsonArray(
+    `${FAILOVER_SLOT} order by slot_name`,
+    `${SLOTS} where failover and not (${IS_ORPHANED_COPY})`,
+  ),
   slotReaderPids: jsonArray("active_pid", `${SLOTS} where failover and active`),
 };
 

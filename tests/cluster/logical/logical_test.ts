@@ -159,7 +159,7 @@ function inTurn<T>(items: readonly T[], index: number): T {
 }
 
 Deno.test(`a subscriber stays consistent through ${CHANGES} changes of primary on PostgreSQL ${MAJOR}`, (t) =>
-  withSubscriber(MAJOR, async (subscribed) => {
+  withSubscriber({ major: MAJOR, walLevel: "logical" }, async (subscribed) => {
     const { cluster, subscriber } = subscribed;
     const step = orderedSteps(t);
 

@@ -19,7 +19,9 @@ import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertSameRows,
   killWithUnsentRow,
+  type Publisher,
   sourceAt,
+  type Subscribed,
   SUBSCRIPTION,
   switchOverTo,
   untilDelivered,
@@ -29,8 +31,12 @@ import {
 } from "../../kits/postgres/subscriber_kit.ts";
 import { orderedSteps } from "../../kits/steps.ts";
 
-/** The first version of PostgreSQL that synchronizes logical slots to standbys. */
-const MAJOR = 17;
+const PUBLISHERS: readonly Publisher[] = [
+  // The first version of PostgreSQL that synchronizes logical slots to standbys.
+  { major: 17, walLevel: "logical" },
+  // The first that turns logical decoding on when a slot is created.
+  { major: 19, walLevel: "replica" },
+];
 /** Longer than the default `failover_timeout` of 10 s, after which pgraft considers a silent peer lost. */
 const BUSY_SECONDS = 15;
 
@@ -43,62 +49,68 @@ function untilDoctorSuggests(node: PgNode, text: string): Promise<string> {
   }, { what: "the doctor names the slot", timeoutMs: CHANGE_TIMEOUT_MS });
 }
 
-Deno.test("with a logical subscriber", (t) =>
-  withSubscriber(MAJOR, async (subscribed) => {
-    const { cluster, subscriber } = subscribed;
-    const step = orderedSteps(t);
+for (const publisher of PUBLISHERS) {
+  Deno.test(`with a logical subscriber of PostgreSQL ${publisher.major} at wal_level = ${publisher.walLevel}`, (t) =>
+    withSubscriber(publisher, (subscribed) => runSubscriberSteps(t, subscribed)));
+}
 
-    await step("rows are delivered after a switchover", async () => {
-      const target = present((await cluster.standbys())[0], "a standby");
+async function runSubscriberSteps(t: Deno.TestContext, subscribed: Subscribed): Promise<void> {
+  const { cluster, subscriber } = subscribed;
+  const step = orderedSteps(t);
 
-      await switchOverTo(target);
+  await step("rows are delivered after a switchover", async () => {
+    const target = present((await cluster.standbys())[0], "a standby");
 
-      await untilDelivered(subscribed);
-    });
+    await switchOverTo(target);
 
-    const { primary, epoch } = await cluster.untilWritable();
-    const standbys = await cluster.standbys();
+    await untilDelivered(subscribed);
+  });
 
-    await step("the command that the doctor suggests sets failover on a slot that lacks it", async () => {
-      await primary.query("select pg_create_logical_replication_slot('plain', 'pgoutput')", CHANGE_TIMEOUT_MS);
-      // The slot was created without the `failover` argument, which defaults to false.
-      const command = await untilDoctorSuggests(primary, "plain does not have failover");
+  const { primary, epoch } = await cluster.untilWritable();
+  const standbys = await cluster.standbys();
 
-      await new Deno.Command("sh", { args: ["-c", command], env: { PGPASSWORD: TEST_PASSWORD } }).output();
+  await step("the command that the doctor suggests sets failover on a slot that lacks it", async () => {
+    await primary.query("select pg_create_logical_replication_slot('plain', 'pgoutput')", CHANGE_TIMEOUT_MS);
+    // The slot was created without the `failover` argument, which defaults to false.
+    const command = await untilDoctorSuggests(primary, "plain does not have failover");
 
-      // The query also drops the slot, which has no consumer.
-      const { rows } = await primary.query(
-        "select failover, pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'plain'",
-        CHANGE_TIMEOUT_MS,
+    await new Deno.Command("sh", { args: ["-c", command], env: { PGPASSWORD: TEST_PASSWORD } }).output();
+
+    // The query also drops the slot, which has no consumer.
+    const { rows } = await primary.query(
+      "select failover, pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'plain'",
+      CHANGE_TIMEOUT_MS,
+    );
+    const failover = rows[0]?.[0];
+    assertEquals(failover, "t", command);
+  });
+
+  await step("rows are delivered after a failover, although the old primary stays down", async () => {
+    await untilSlotCopied(standbys);
+
+    // The primary dies with a row that no standby has. The next step fails if the subscriber got it.
+    await killWithUnsentRow(primary, standbys);
+    await cluster.untilWritable(epoch);
+
+    await untilDelivered(subscribed);
+  });
+
+  await step("the subscriber has exactly the new primary's rows", () => assertSameRows(subscribed));
+
+  await step("dropping the subscription undoes slot synchronization on the surviving nodes", async () => {
+    await subscriber.query(`drop subscription ${SUBSCRIPTION}`, CHANGE_TIMEOUT_MS);
+
+    // PostgreSQL 19 may leave an invalidated copy of the slot, which a standby cannot drop.
+    for (const node of standbys) {
+      await untilTrue(
+        node,
+        `select current_setting('hot_standby_feedback') = 'off' and current_setting('synchronized_standby_slots') = ''
+           and not exists (select from pg_replication_slots
+             where failover and invalidation_reason is distinct from 'wal_level_insufficient')`,
       );
-      const failover = rows[0]?.[0];
-      assertEquals(failover, "t", command);
-    });
-
-    await step("rows are delivered after a failover, although the old primary stays down", async () => {
-      await untilSlotCopied(standbys);
-
-      // The primary dies with a row that no standby has. The next step fails if the subscriber got it.
-      await killWithUnsentRow(primary, standbys);
-      await cluster.untilWritable(epoch);
-
-      await untilDelivered(subscribed);
-    });
-
-    await step("the subscriber has exactly the new primary's rows", () => assertSameRows(subscribed));
-
-    await step("dropping the subscription undoes slot synchronization on the surviving nodes", async () => {
-      await subscriber.query(`drop subscription ${SUBSCRIPTION}`, CHANGE_TIMEOUT_MS);
-
-      for (const node of standbys) {
-        await untilTrue(
-          node,
-          `select current_setting('hot_standby_feedback') = 'off' and current_setting('synchronized_standby_slots') = ''
-             and not exists (select from pg_replication_slots where failover)`,
-        );
-      }
-    });
-  }));
+    }
+  });
+}
 
 /** Runs a function with two separate single-node clusters. */
 function withPublisherAndSubscriber(run: (publisher: PgNode, subscriber: PgNode) => Promise<void>): Promise<void> {

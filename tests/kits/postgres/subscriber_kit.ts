@@ -13,6 +13,12 @@ export interface Subscribed {
   readonly subscriber: PgNode;
 }
 
+export interface Publisher {
+  /** The version of PostgreSQL, which the subscriber runs too. */
+  readonly major: number;
+  readonly walLevel: "logical" | "replica";
+}
+
 /** The name of the publication, the subscription and its slot. */
 export const SUBSCRIPTION = "orders";
 /** Each node fetches and copies its PostgreSQL before it is ready. */
@@ -25,10 +31,13 @@ export function sourceAt(ports: readonly number[]): string {
 }
 
 /** Runs a function with a subscription. Its slot has just been created. */
-export async function withSubscriber(major: number, run: (subscribed: Subscribed) => Promise<void>): Promise<void> {
+export async function withSubscriber(
+  { major, walLevel }: Publisher,
+  run: (subscribed: Subscribed) => Promise<void>,
+): Promise<void> {
   const options = {
     flags: { "postgresql-version": String(major), "postgresql-from-npm": "true" },
-    parameters: { wal_level: "logical" },
+    parameters: { wal_level: walLevel },
     readyTimeoutMs: FETCH_TIMEOUT_MS,
   };
   await withPgCluster({ ...options, size: 1 }, (other) =>
