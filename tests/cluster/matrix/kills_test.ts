@@ -28,7 +28,7 @@ import {
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, post, underLoad } from "../../kits/postgres/scenario_kit.ts";
-import { runTool } from "../../kits/programs.ts";
+import { hasProgram, runTool } from "../../kits/programs.ts";
 import { AGENT } from "../../wording/patterns/agent.ts";
 import type { KillOrder, Victim } from "./step_killer.ts";
 
@@ -73,7 +73,8 @@ const PROMOTION: Operation = {
 };
 
 const REWIND: Operation = {
-  name: "a rewind",
+  // PostgreSQL from npm lacks pg_rewind.
+  name: hasProgram("pg_rewind") ? "a rewind" : "the clone that replaces a rewind",
   async begin(scenario, arm): Promise<void> {
     const { cluster, before: { primary, epoch } } = scenario;
     const unreplicatedCommits = 1;

@@ -31,12 +31,19 @@ export interface GateJob {
 }
 
 const DOCKERFILE = Deno.readTextFileSync(join(REPOSITORY_ROOT, "Dockerfile"));
-export const POSTGRES = { oldest: 14, image: Number(/^ARG PG_MAJOR=(\d+)/m.exec(DOCKERFILE)?.[1]), newest: 18 };
+export const POSTGRES = {
+  oldest: 14,
+  image: Number(/^ARG PG_MAJOR=(\d+)/m.exec(DOCKERFILE)?.[1]),
+  /** The newest version of which there is a build with all programs. */
+  newest: 18,
+  /** The demo's download from npm. It has only `postgres`, `initdb` and `pg_ctl`. */
+  demo: 19,
+};
 
 /** The jobs that also run on other versions, under a name such as `cluster/matrix/one@14`. */
 const OTHER_VERSIONS: Readonly<Record<string, readonly number[]>> = {
   "cluster/faults/clones": [POSTGRES.oldest, POSTGRES.newest],
-  "cluster/matrix": [POSTGRES.oldest, POSTGRES.newest],
+  "cluster/matrix": [POSTGRES.oldest, POSTGRES.newest, POSTGRES.demo],
   "cluster/router/router": [POSTGRES.newest],
   "cluster/upgrade/major": [POSTGRES.oldest],
   "cluster/warming": [POSTGRES.oldest, POSTGRES.newest],
