@@ -49,6 +49,13 @@ jobs:
           name: chart
           path: dist/chart
           if-no-files-found: error
+      # For the jobs that have no checkout. An upload would omit a hidden folder.
+      - run: cp .ci/check-artifact dist
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        with:
+          name: check
+          path: dist/check-artifact
+          if-no-files-found: error
 
   test:
     needs: prepare
@@ -89,7 +96,7 @@ jobs:
           name: jsr
       - if: runner.os == 'Linux'
         run: sudo apt-get update && sudo apt-get install -y rpm
-      # This fails if the program has the stand-ins, and on Linux unless the compiled binary passes pgraft demo --check.
+      # This fails if the program has the stand-ins, and on Linux unless the compiled binary passes .ci/check-artifact.
       - run: deno task release ${{ github.event_name != 'push' && '--check' || '' }}
         env:
           DEBEMAIL: ${{ vars.DEBEMAIL }}
@@ -126,7 +133,7 @@ jobs:
             docker build --build-arg PG_MAJOR --build-arg "PROGRAM=$form" -t "pgraft:$form" .
             # Only a build with the packages of JSR names them.
             docker run --rm --entrypoint grep "pgraft:$form" '^@std/cli ' /usr/lib/pgraft/NOTICE
-            docker run --rm "pgraft:$form" pgraft demo --check
+            docker run --rm --volume "$PWD/.ci:/ci:ro" "pgraft:$form" /ci/check-artifact pgraft
           done
           docker tag pgraft:bundle "$IMAGE-$ARCH"
           docker save --output "image-$ARCH.tar" "$IMAGE-$ARCH"
@@ -149,6 +156,9 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 20
     steps:
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: check
       # Every platform builds an npm package, but only this one is published.
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
@@ -165,18 +175,18 @@ jobs:
         run: |
           npm install --global --prefix "$PWD/prefix" ./npm/pgraft-*.tgz
           prefix/bin/pgraft ctl --help
-          [[ $RUNNER_OS != Linux ]] || prefix/bin/pgraft demo --check
+          [[ $RUNNER_OS != Linux ]] || bash check-artifact prefix/bin/pgraft
       - name: Run the binary
         if: runner.os == 'Linux'
         run: |
           tar -xzf pgraft-*.tar.gz
-          ./pgraft demo --check
+          bash check-artifact ./pgraft
       - name: Run the Debian package
         if: runner.os == 'Linux'
         run: |
           sudo apt-get update
           sudo DEBIAN_FRONTEND=noninteractive apt-get install -y ./pgraft_*.deb postgresql-16
-          /usr/bin/pgraft demo --check
+          bash check-artifact /usr/bin/pgraft
 
   rpm:
     needs: files
@@ -193,13 +203,16 @@ jobs:
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
           name: files-${{ matrix.runner }}
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: check
       - name: Run the RPM with PGDG's PostgreSQL
         run: |
           : "${PGDG:?Set the repository variable PGDG_YUM_URL; see docs/releasing.md}"
           dnf install -y "$PGDG/reporpms/EL-9-$(uname -m)/pgdg-redhat-repo-latest.noarch.rpm"
           dnf -y module disable postgresql
           dnf install -y ./pgraft-*.rpm "postgresql$PG_MAJOR-server" "postgresql$PG_MAJOR-contrib"
-          /usr/bin/pgraft demo --check
+          bash check-artifact /usr/bin/pgraft
         env:
           PGDG: ${{ vars.PGDG_YUM_URL }}
 

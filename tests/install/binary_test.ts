@@ -11,6 +11,7 @@ import { bundleProgram } from "../../deploy/packaging/bundle.ts";
 import { stageText, stagingFolder } from "../../deploy/packaging/tools.ts";
 import { imitateRuntime } from "../kits/nodes/mod.ts";
 import { runTool, tryTool } from "../kits/programs.ts";
+import { artifactCheck } from "./package_steps.ts";
 
 /**
  * Writes a script that behaves as a binary would, and returns its path. It takes none of Deno's arguments, and a
@@ -38,11 +39,10 @@ Deno.test("the bundle, run as if it were a compiled binary", async (t) => {
   await bundleProgram(folder.path);
   await Deno.copyFile(Deno.execPath(), join(folder.path, "runtime"));
 
-  await t.step("runs the demo on Linux", async () => {
+  await t.step("passes the release check of a failover, a backup and a restore", async () => {
     const binary = await imitateBinary(folder.path, {});
 
-    // The demo starts nodes, which drop root, and fails over. With --check it runs unattended, and fails on any error.
-    await runTool([binary, "demo", "--check"]);
+    await runTool(artifactCheck(binary));
   });
 
   const macBinary = await imitateBinary(folder.path, { os: "darwin" });

@@ -13,7 +13,7 @@ import { NEWEST_MAJOR, OLDEST_MAJOR } from "../../pg/instance/mod.ts";
 import { containerTest, type TestContainer } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { until } from "../kits/nodes/mod.ts";
-import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
+import { artifactCheck, createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { bootThreeMachines, retryOnMachine, runOnMachine as sh } from "./systemd_machines.ts";
 
 type Machines = readonly [TestContainer, ...TestContainer[]];
@@ -46,6 +46,10 @@ async function testInstallation(t: Deno.TestContext, machine: TestContainer): Pr
 
   await t.step("the installation creates no PostgreSQL cluster of Debian's", async () => {
     assertEquals(await sh(machine, "pg_lsclusters --no-header"), "");
+  });
+
+  await t.step("the program passes the release check of a failover, a backup and a restore", async () => {
+    await machine.exec(...artifactCheck("/usr/bin/pgraft"));
   });
 }
 

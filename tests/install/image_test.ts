@@ -19,6 +19,7 @@ import {
   untilInContainers,
 } from "../kits/containers/mod.ts";
 import { tryTool } from "../kits/programs.ts";
+import { artifactCheck } from "./package_steps.ts";
 
 const HOME = "/var/lib/postgresql";
 const LOGIN = ["--env=POSTGRES_USER=shop", "--env=POSTGRES_PASSWORD=s3cret"];
@@ -79,6 +80,11 @@ containerTest("the image replaces the official one", [], async (t) => {
   );
   await t.step("adopts a server in another container", adoptsServerInAnotherContainer);
   await t.step("refuses an invalid setup", runRefusalSteps);
+  await t.step("passes the release check of a failover, a backup and a restore", async () => {
+    await using container = await startContainer(TEST_IMAGE, "sleep", "infinity");
+
+    await container.exec(...artifactCheck("pgraft"));
+  });
 });
 
 async function runInitializationSteps(t: Deno.TestContext): Promise<void> {

@@ -10,7 +10,7 @@ import { VERSION } from "../../cli/mod.ts";
 import { containerTest, ensureBaseImage, startContainer, type TestContainer } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
 import { runTool } from "../kits/programs.ts";
-import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
+import { artifactCheck, createPackageFolder, runInSourceTree } from "./package_steps.ts";
 
 /** What npm installs in place of the published package. */
 const PACKED = `file:dist/pgraft-${VERSION}.tgz`;
@@ -69,5 +69,9 @@ containerTest("the packed npm package runs on a machine with nothing but npm", [
     const output = await machine.exec("sh", "-ec", `setpriv --reuid=${unknownUid} env -u HOME pgraft --version`);
 
     assertStringIncludes(output, `pgraft ${VERSION} `);
+  });
+
+  await t.step("that install passes the release check of a failover, a backup and a restore", async () => {
+    await machine.exec("runuser", "-u", "guest", "--", ...artifactCheck("pgraft"));
   });
 });

@@ -10,7 +10,7 @@
 import { assertEquals, assertMatch, assertNotEquals, assertStringIncludes } from "@std/assert";
 import { containerTest, type TestContainer } from "../kits/containers/mod.ts";
 import { docBlock } from "../kits/docs/mod.ts";
-import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
+import { artifactCheck, createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import { bootThreeMachines, retryOnMachine as retry, runOnMachine as sh } from "./systemd_machines.ts";
 
 /**
@@ -40,6 +40,10 @@ containerTest("the RPM runs a cluster on PGDG's directory layout", ["rpmbuild"],
   });
 
   await runPackageSteps(t, first);
+
+  await t.step("the program passes the release check of a failover, a backup and a restore", async () => {
+    await first.exec(...artifactCheck("/usr/bin/pgraft"));
+  });
 
   await t.step("three machines form a cluster with PGDG's programs", async () => {
     await formCluster(first, [second, third]);
