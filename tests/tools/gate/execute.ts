@@ -69,11 +69,16 @@ function environmentOf(job: GateJob, directory: string, { bundle, lane }: Execut
   };
 }
 
-async function commandOf({ work }: GateJob, directory: string, { seed, args }: Execution): Promise<TestCommand> {
+/** The arguments that give a job its seed, if it takes one. */
+export function seedArgsOf({ work }: GateJob, seed: number | null): string[] {
+  return work.kind === "program" && work.seedFlag !== null ? [`${work.seedFlag}=${seed}`] : [];
+}
+
+async function commandOf(job: GateJob, directory: string, { seed, args }: Execution): Promise<TestCommand> {
+  const { work } = job;
   if (work.kind === "tests") return await testCommand(work.tests, directory, args);
-  const argv = [Deno.execPath(), ...work.args];
-  if (work.seedFlag !== null) argv.push(`${work.seedFlag}=${seed}`);
-  return { argv: [...argv, ...args], readCases: () => Promise.resolve([]) };
+  const argv = [Deno.execPath(), ...work.args, ...seedArgsOf(job, seed), ...args];
+  return { argv, readCases: () => Promise.resolve([]) };
 }
 
 /** Runs a command in the sandbox until it exits or `signal` aborts. */

@@ -3,23 +3,38 @@
  *
  * @module
  */
-import { createHash } from "node:crypto";
+import { randomInt } from "node:crypto";
 import { dirname, join } from "node:path";
-import { formatTimeLeft } from "../../../base/mod.ts";
+import { formatTimeLeft, present } from "../../../base/mod.ts";
 import { sampleBusyShare } from "../../bench/measure/quiet.ts";
 import { print } from "../../kits/base/print.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import { execute, firstFailure } from "./execute.ts";
+import { execute, firstFailure, seedArgsOf } from "./execute.ts";
+import { FIX_TRAILER, type History, readCleanCommit } from "./history.ts";
 import { type GateJob, lockOf, priorityOf } from "./jobs.ts";
-import { decidingRun, elapsedMs, type Inputs, type JobStatus, type Run, withRun, writeRecord } from "./record.ts";
+import {
+  elapsedMs,
+  type JobStatus,
+  openFailure,
+  type Run,
+  statusOf,
+  unreleasedRuns,
+  withRun,
+  writeRecord,
+} from "./record.ts";
 import { type Demand, estimateSeconds, nextJob } from "./schedule.ts";
-import { readWorkingTree, Sources } from "./sources.ts";
 
 export interface PassOptions {
   readonly bundle: string;
+  /** The commit that is checked out. */
+  readonly commit: string;
   /** By `performance.now()`. A job starts only if it is expected to finish before then. */
   readonly deadlineMs: number;
   readonly signal: AbortSignal;
+}
+
+export interface GateOptions {
+  readonly again: boolean;
 }
 
 type QueuedJob = Demand & { readonly job: GateJob };
@@ -35,36 +50,40 @@ const LOG_DIRECTORY = "dist/gate";
 const SLOWEST_JOBS = 10;
 const MAX_SEED = 1_000_000_000;
 
-/** Seeds derive from the product: each change to it tries new ones, and no edit of a test avoids one that fails. */
-export function seedOf({ name, work }: GateJob, product: string): number | null {
-  if (work.kind === "tests" || work.seedFlag === null) return null;
-  return 1 + createHash("sha256").update(product + name).digest().readUInt32BE() % MAX_SEED;
-}
-
-/** A selection of jobs, and their results for one state of the sources. */
+/** A selection of jobs, and their results. */
 export class Gate {
-  readonly product: string;
-  readonly #inputs: ReadonlyMap<GateJob, Inputs>;
-  /** Aborts when the product is edited during the pass, since results would no longer belong to it. */
-  readonly #productChanged = new AbortController();
+  readonly candidate: string;
+  readonly #history: History;
+  /** Aborts when the working tree is edited during the pass, since results would no longer belong to its commit. */
+  readonly #treeChanged = new AbortController();
   #record: readonly Run[];
+  /** The runs that decide the jobs' statuses. */
+  readonly #runs: Run[];
   /** Orders the writes of jobs that end together. */
   #lastWrite: Promise<void> = Promise.resolve();
 
-  constructor(readonly jobs: readonly GateJob[], sources: Sources, record: readonly Run[]) {
-    this.product = sources.product;
-    this.#inputs = new Map(jobs.map((job) => [job, sources.inputsOf(job)]));
+  /** With `again`, every job is pending, whatever the record says. */
+  constructor(readonly jobs: readonly GateJob[], history: History, record: readonly Run[], { again }: GateOptions) {
+    this.candidate = present(history.candidates.at(-1), "a change to shipped code since the last release").commit;
+    this.#history = history;
     this.#record = record;
+    this.#runs = again ? [] : unreleasedRuns(record, history);
   }
 
   withStatus(status: JobStatus): GateJob[] {
-    return this.jobs.filter((job) => (this.#decidingRun(job)?.result ?? "pending") === status);
+    return this.jobs.filter(({ name }) => statusOf(this.#runs, name, this.#history) === status);
+  }
+
+  /** A job keeps its seed while it fails, so that no fix can avoid it. Otherwise it gets a new one. */
+  seedOf({ name, work }: GateJob): number | null {
+    if (work.kind === "tests" || work.seedFlag === null) return null;
+    return openFailure(this.#runs, name)?.seed ?? randomInt(1, MAX_SEED);
   }
 
   async runPending(options: PassOptions): Promise<void> {
     // An error of the gate itself, such as a full disk, stops the other jobs before it is thrown.
     const broken = new AbortController();
-    const signal = AbortSignal.any([options.signal, this.#productChanged.signal, broken.signal]);
+    const signal = AbortSignal.any([options.signal, this.#treeChanged.signal, broken.signal]);
     const queue = new Set(this.#queue());
     const freeLanes = Array.from({ length: LANES }, (_, lane) => `${lane}/${LANES}`);
     const running = new Map<QueuedJob, Promise<void>>();
@@ -89,15 +108,17 @@ export class Gate {
 
   /** The slowest jobs, the failures and the totals. */
   summary(): string {
-    const runs = this.jobs.flatMap((job) => this.#decidingRun(job) ?? []);
+    const current = this.#runs.filter(({ candidate }) => candidate === this.candidate);
+    const runs = this.jobs.flatMap(({ name }) => current.findLast(({ job }) => job === name) ?? []);
+    const failures = this.withStatus("failed").flatMap(({ name }) => openFailure(this.#runs, name) ?? []);
     const slowest = runs.toSorted((a, b) => b.seconds - a.seconds).slice(0, SLOWEST_JOBS);
     const totalSeconds = runs.reduce((sum, run) => sum + run.seconds, 0);
     const elapsed = formatTimeLeft(elapsedMs(runs));
     return [
       ...slowest.map((run) => `${String(run.seconds).padStart(6)} s  ${run.job}`),
       `${String(totalSeconds).padStart(6)} s  total of all completed jobs, in ${elapsed} of elapsed time`,
-      ...runs.filter(({ result }) => result === "failed").map(({ job, failure }) => `Failed: ${job}\n  ${failure}`),
-      `Product ${this.product}: ${this.progress()}`,
+      ...failures.map(({ job, failure }) => `Failed: ${job}\n  ${failure}`),
+      `Candidate ${this.candidate}: ${this.progress()}`,
     ].join("\n");
   }
 
@@ -107,11 +128,6 @@ export class Gate {
     if (pending.length === 0) return counts;
     const leftMs = 1000 * estimateSeconds(pending, CPUS, LANES);
     return `${counts}, ${pending.length} pending, about ${formatTimeLeft(leftMs)} left`;
-  }
-
-  #decidingRun(job: GateJob): Run | undefined {
-    const inputs = this.#inputs.get(job);
-    return inputs && decidingRun(this.#record, job.name, inputs);
   }
 
   /** The pending jobs: those that failed last time, then the chain that shares the container engine, then the longest. */
@@ -129,43 +145,39 @@ export class Gate {
     }).sort((a, b) => rankOf(a) - rankOf(b) || b.seconds - a.seconds);
   }
 
-  async #run(job: GateJob, lane: string, { bundle, signal }: PassOptions): Promise<void> {
-    const logPath = join(LOG_DIRECTORY, `${job.name}.log`);
+  async #run(job: GateJob, lane: string, { bundle, commit, signal }: PassOptions): Promise<void> {
+    const { name } = job;
+    const logPath = join(LOG_DIRECTORY, `${name}.log`);
     const output = await createLog(join(REPOSITORY_ROOT, logPath));
     const started = new Date().toISOString();
     const startMs = performance.now();
-    const seed = seedOf(job, this.product);
+    const seed = this.seedOf(job);
+    const seedArgs = seedArgsOf(job, seed);
 
-    print(`started  ${job.name}`);
-    const outcome = await execute(job, { bundle, lane, seed, args: [], output, signal });
+    print(["started ", name, ...seedArgs].join(" "));
+    const { result, details, usage } = await execute(job, { bundle, lane, seed, args: [], output, signal });
     const seconds = Math.round((performance.now() - startMs) / 1000);
 
-    const { result, details, usage } = outcome;
-    const inputs = await this.#unchangedInputs(job);
-    if (inputs === null) return;
+    if (await readCleanCommit(REPOSITORY_ROOT) !== commit) {
+      print(`The working tree has changed, so ${name} is not recorded: run the gate in a separate worktree`);
+      return this.#treeChanged.abort();
+    }
     if (usage && (result === "passed" || result === "failed")) {
       const log = await Deno.readTextFile(join(REPOSITORY_ROOT, logPath));
       const failure = result === "failed" ? firstFailure(details, log) : undefined;
-      await this.#save({ job: job.name, result, failure, seconds, ...usage, seed, started, ...inputs });
+      const source = { commit, candidate: this.candidate, fix: this.#history.fixes.get(name) };
+      await this.#save({ job: name, result, failure, seconds, ...usage, seed, started, ...source });
     }
 
-    print([`${result.padEnd(8)} ${job.name} (${seconds} s); ${this.progress()}`, ...details].join("\n"));
-    if (result === "failed") print(`Its output is in ${logPath}. To repeat it: deno task gate ${job.name} --debug`);
-  }
-
-  /** Returns a job's inputs; null if they were edited since the start of the pass. */
-  async #unchangedInputs(job: GateJob): Promise<Inputs | null> {
-    const inputs = this.#inputs.get(job);
-    const { product, files } = new Sources(await readWorkingTree(REPOSITORY_ROOT)).inputsOf(job);
-    if (inputs?.product === product && inputs.files === files) return inputs;
-
-    print(`The sources of ${job.name} have changed, so it is not recorded: run the gate in a separate worktree`);
-    if (product !== this.product) this.#productChanged.abort();
-    return null;
+    print([`${result.padEnd(8)} ${name} (${seconds} s); ${this.progress()}`, ...details].join("\n"));
+    if (result !== "failed") return;
+    print(`Its output is in ${logPath}. To repeat it: deno task gate ${[name, "--debug", ...seedArgs].join(" ")}`);
+    print(`End the message of its fix with: ${FIX_TRAILER}: ${name}`);
   }
 
   #save(run: Run): Promise<void> {
-    this.#record = withRun(this.#record, run);
+    this.#runs.push(run);
+    this.#record = withRun(this.#record, run, this.#history);
     this.#lastWrite = this.#lastWrite.then(() => writeRecord(REPOSITORY_ROOT, this.#record));
     return this.#lastWrite;
   }

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { ALL_INCIDENTS } from "../../incidents/catalog/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { examplesJob, listFiles, planJobs, type TestJob } from "../runner/jobs.ts";
@@ -17,8 +17,6 @@ export type Work =
     readonly args: readonly string[];
     /** The option that takes the seed, if the program has one. */
     readonly seedFlag: string | null;
-    /** The modules from which the job's own files are found. */
-    readonly entries: readonly string[];
   };
 
 export interface GateJob {
@@ -128,32 +126,30 @@ function testJobs(tests: TestJob): GateJob[] {
   return [job, ...others.map((major) => ({ ...job, name: `${job.name}@${major}`, postgres: major }))];
 }
 
-function task(name: string, command: string, entries: readonly string[], seedFlag: string | null = null): GateJob {
-  const work: Work = { kind: "program", args: ["task", ...command.split(" ")], seedFlag, entries };
+function task(name: string, command: string, seedFlag: string | null = null): GateJob {
+  const work: Work = { kind: "program", args: ["task", ...command.split(" ")], seedFlag };
   return { name, work, postgres: null, expectedSeconds: DEFAULT_SECONDS };
 }
 
 function simulation(name: string, flags: string, seedFlag: string | null = null): GateJob {
-  return task(`sim/${name}`, `sim ${flags}`, ["tests/sim/main.ts"], seedFlag);
+  return task(`sim/${name}`, `sim ${flags}`, seedFlag);
 }
 
 /** A randomized program that runs for a fixed time. */
 function timed(name: string, path: string, minutes: number): GateJob {
   const args = ["run", "-A", path, `--minutes=${minutes}`];
-  const work: Work = { kind: "program", args, seedFlag: "--seed", entries: [path] };
+  const work: Work = { kind: "program", args, seedFlag: "--seed" };
   return { name, work, postgres: POSTGRES.image, expectedSeconds: minutes * 60 + DEFAULT_SECONDS };
 }
 
 function incidentJob(id: string): GateJob {
-  const main = "tests/incidents/main.ts";
-  const entries = [main, `tests/incidents/replays/${dirname(id)}.ts`];
-  const work: Work = { kind: "program", args: ["run", "-A", main, id], seedFlag: null, entries };
+  const work: Work = { kind: "program", args: ["run", "-A", "tests/incidents/main.ts", id], seedFlag: null };
   return { name: `incidents/${id}`, work, postgres: POSTGRES.image, expectedSeconds: DEFAULT_SECONDS };
 }
 
 /** A program of `tests/health`. It runs on the incidents' testbed. */
 function healthJob(name: string, path: string, args: readonly string[], minutes: number): GateJob {
-  const work: Work = { kind: "program", args: ["run", "-A", path, ...args], seedFlag: null, entries: [path] };
+  const work: Work = { kind: "program", args: ["run", "-A", path, ...args], seedFlag: null };
   return { name: `health/${name}`, work, postgres: POSTGRES.image, expectedSeconds: minutes * 60 };
 }
 
@@ -164,8 +160,7 @@ function shards(count: number, create: (shard: number) => GateJob): GateJob[] {
 export async function discoverJobs(): Promise<GateJob[]> {
   const tests = [await examplesJob(), ...planJobs(await listFiles("", "_test.ts"))];
   const jobs = [
-    // It also reads the other tests, but `.ci/run` checks those for every commit.
-    task("check", "check", await listFiles("tests/tools/architecture", ".ts")),
+    task("check", "check"),
     ...tests.flatMap(testJobs),
     ...ALL_INCIDENTS.map(({ id }) => incidentJob(id)),
     ...shards(

@@ -5,6 +5,7 @@
  */
 import { parseArgs } from "node:util";
 import { messageOf } from "../../../base/mod.ts";
+import { VERSION } from "../../../cli/mod.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
 import { describeForeignWork } from "../../bench/measure/quiet.ts";
@@ -12,10 +13,10 @@ import { print } from "../../kits/base/print.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { interruptSignal } from "../runner/interrupt.ts";
 import { execute } from "./execute.ts";
-import { Gate, seedOf } from "./gate.ts";
+import { Gate } from "./gate.ts";
+import { readCleanCommit, readHistory } from "./history.ts";
 import { discoverJobs, type GateJob, matches, suiteOf } from "./jobs.ts";
 import { readRecord, RECORD_FILE } from "./record.ts";
-import { readWorkingTree, Sources } from "./sources.ts";
 
 const EXIT = { passed: 0, failed: 1, error: 2, incomplete: 3 };
 /** A timer holds at most 2^31 ms. */
@@ -24,10 +25,12 @@ const MAX_MINUTES = 7 * 24 * 60;
 const USAGE = `Usage: deno task gate [NAME…] [options]
        deno task soak [NAME…] [options]
 
-Runs the jobs that have no result for the current code, and records them in ${RECORD_FILE}.
-NAME selects a job or a folder, such as cluster/backup. It needs root, .ci/install --gate and an idle machine.
+Runs the jobs that have no result for the current shipped code, or have been fixed since, and records them in
+${RECORD_FILE}. NAME selects a job or a folder, such as cluster/backup. It needs root, .ci/install --gate, a clean
+working tree and an idle machine.
 
   --minutes N      stop within N minutes; the next call resumes
+  --again          also run the jobs that have a result, with new seeds
   --status         print the totals and the slowest jobs, and run nothing
   --list           print each job with its status, and run nothing
   --debug [ARG…]   run the jobs with further arguments, show their output, and record nothing
@@ -47,7 +50,7 @@ async function debug(gate: Gate, args: readonly string[]): Promise<number> {
   await using folder = await stagingFolder();
   const shared = { bundle: await bundleProgram(folder.path), lane: "0/1", args, output: Deno.stdout.writable, signal };
   for (const job of gate.jobs) {
-    const { result, details } = await execute(job, { ...shared, seed: seedOf(job, gate.product) });
+    const { result, details } = await execute(job, { ...shared, seed: gate.seedOf(job) });
     print([...details, `${result} ${job.name}`].join("\n"));
     if (result !== "passed") return result === "failed" ? EXIT.failed : EXIT.incomplete;
   }
@@ -56,6 +59,8 @@ async function debug(gate: Gate, args: readonly string[]): Promise<number> {
 
 async function resume(gate: Gate, minutes: number): Promise<void> {
   if (!(minutes > 0 && minutes <= MAX_MINUTES)) throw new Error(`--minutes must be above 0 and at most ${MAX_MINUTES}`);
+  const commit = await readCleanCommit(REPOSITORY_ROOT);
+  if (commit === null) throw new Error("A result belongs to a commit: commit all changes, or use --debug");
   const foreignWork = await describeForeignWork();
   if (foreignWork !== null) throw new Error(`The machine is busy, so no job was started: ${foreignWork}`);
 
@@ -63,9 +68,9 @@ async function resume(gate: Gate, minutes: number): Promise<void> {
   const deadlineMs = performance.now() + limitMs;
   const signal = AbortSignal.any([interruptSignal(), AbortSignal.timeout(limitMs)]);
 
-  print(`Product ${gate.product}: ${gate.progress()}`);
+  print(`Candidate ${gate.candidate}: ${gate.progress()}`);
   await using folder = await stagingFolder();
-  await gate.runPending({ bundle: await bundleProgram(folder.path), deadlineMs, signal });
+  await gate.runPending({ bundle: await bundleProgram(folder.path), commit, deadlineMs, signal });
 }
 
 async function main(args: string[]): Promise<number> {
@@ -75,6 +80,7 @@ async function main(args: string[]): Promise<number> {
     allowPositionals: true,
     options: {
       minutes: { type: "string" },
+      again: { type: "boolean", default: false },
       soak: { type: "boolean" },
       status: { type: "boolean" },
       list: { type: "boolean" },
@@ -87,8 +93,8 @@ async function main(args: string[]): Promise<number> {
   }
 
   const jobs = await selectJobs(options.soak ? "soak" : "gate", names);
-  const sources = new Sources(await readWorkingTree(REPOSITORY_ROOT));
-  const gate = new Gate(jobs, sources, await readRecord(REPOSITORY_ROOT, print));
+  const history = await readHistory(REPOSITORY_ROOT, VERSION);
+  const gate = new Gate(jobs, history, await readRecord(REPOSITORY_ROOT), options);
   if (debugIndex >= 0) return await debug(gate, args.slice(debugIndex + 1));
   if (options.list) {
     for (const status of ["passed", "failed", "pending"] as const) {

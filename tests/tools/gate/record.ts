@@ -1,17 +1,15 @@
 /**
- * The gate's record, with one JSON line for each run. It has each job's latest result, and all failures of the newest
- * product. It names no machine, so it can be committed, and the records of several machines can be concatenated.
+ * The gate's record, with one JSON line for each run since the last release. It names no machine, so it can be
+ * committed, and the records of several machines can be concatenated.
  *
  * @module
  */
 import { join } from "node:path";
 import * as v from "valibot";
 import { readTextFileIfExists } from "../../../base/mod.ts";
+import type { History } from "./history.ts";
 
 export const RECORD_FILE = "tests/gate.jsonl";
-
-/** The hashes of what a run depends on; see sources.ts. */
-const INPUTS = v.object({ product: v.string(), files: v.string(), harness: v.string() });
 
 const RUN = v.object({
   job: v.string(),
@@ -26,36 +24,32 @@ const RUN = v.object({
   /** Null if the job's seeds are fixed in its source. */
   seed: v.nullable(v.number()),
   started: v.string(),
-  ...INPUTS.entries,
+  commit: v.string(),
+  /** The newest commit that had changed shipped code. */
+  candidate: v.string(),
+  /** The newest commit that had fixed this job. Its message has the cause. */
+  fix: v.optional(v.string()),
 });
 
-/** In the old format, one hash covered the product and all tests. */
-const OLD_RUN = v.object({ hash: v.string() });
-
-export type Inputs = v.InferOutput<typeof INPUTS>;
 export type Run = v.InferOutput<typeof RUN>;
 export type JobStatus = "passed" | "failed" | "pending";
 
-/** Returns the runs, oldest first. `warn` is called once if some lines have the old format. */
-export function parseRecord(text: string, warn: (message: string) => void): Run[] {
+/** Returns the runs, oldest first. */
+export function parseRecord(text: string): Run[] {
   const runs: Run[] = [];
-  let oldLines = 0;
   for (const [index, line] of text.split("\n").entries()) {
     if (line === "") continue;
     try {
-      const json: unknown = JSON.parse(line);
-      if (v.is(OLD_RUN, json)) oldLines += 1;
-      else runs.push(v.parse(RUN, json));
+      runs.push(v.parse(RUN, JSON.parse(line)));
     } catch (cause) {
       throw new Error(`Line ${index + 1} of ${RECORD_FILE} is invalid: restore the file with Git`, { cause });
     }
   }
-  if (oldLines > 0) warn(`Ignoring ${oldLines} results in ${RECORD_FILE}: their old format does not name the product`);
   return runs.sort((a, b) => a.started.localeCompare(b.started));
 }
 
-export async function readRecord(root: string, warn: (message: string) => void): Promise<Run[]> {
-  return parseRecord(await readTextFileIfExists(join(root, RECORD_FILE)) ?? "", warn);
+export async function readRecord(root: string): Promise<Run[]> {
+  return parseRecord(await readTextFileIfExists(join(root, RECORD_FILE)) ?? "");
 }
 
 /** Replaces the file atomically. It is sorted by job, so that a diff shows what has changed. */
@@ -66,22 +60,33 @@ export async function writeRecord(root: string, record: readonly Run[]): Promise
   await Deno.rename(draft, join(root, RECORD_FILE));
 }
 
-/** Adds a run, and drops those that it makes obsolete. */
-export function withRun(record: readonly Run[], run: Run): Run[] {
-  const runs = [...record, run];
-  const latest = new Map(runs.map((one) => [one.job, one]));
-  // A failure outlives the job's next run, or an edit that is reverted later would erase it.
-  return runs.filter((one) => latest.get(one.job) === one || (one.result === "failed" && one.product === run.product));
+/** The runs since the last release. Earlier ones only tell the scheduler how long their jobs take. */
+export function unreleasedRuns(record: readonly Run[], { candidates }: History): Run[] {
+  const commits = new Set(candidates.map(({ commit }) => commit));
+  return record.filter(({ candidate }) => commits.has(candidate));
+}
+
+/** Adds a run, and drops its job's runs from before the last release. */
+export function withRun(record: readonly Run[], run: Run, history: History): Run[] {
+  const unreleased = new Set(unreleasedRuns(record, history));
+  return [...record.filter((one) => one.job !== run.job || unreleased.has(one)), run];
 }
 
 /**
- * Finds the run that decides a job's status. One failure outweighs any number of passes, so that a flaky test cannot be
- * rerun until it passes. The harness can cause a failure, but not a pass, so a change to it clears only failures.
+ * Finds a job's latest failure, unless the job has passed after a fix. Without a fix, one failure outweighs any number
+ * of passes, so that a flaky test cannot be rerun until it passes.
  */
-export function decidingRun(record: readonly Run[], job: string, inputs: Inputs): Run | undefined {
-  const runs = record.filter((run) => run.job === job && run.product === inputs.product && run.files === inputs.files);
-  const failure = runs.find((run) => run.result === "failed" && run.harness === inputs.harness);
-  return failure ?? runs.findLast((run) => run.result === "passed");
+export function openFailure(runs: readonly Run[], job: string): Run | undefined {
+  const own = runs.filter((run) => run.job === job);
+  const failure = own.findLast(({ result }) => result === "failed");
+  return failure?.fix === own.at(-1)?.fix ? failure : undefined;
+}
+
+/** A job is pending until it has run on the newest candidate, and after its newest fix. */
+export function statusOf(runs: readonly Run[], job: string, { candidates, fixes }: History): JobStatus {
+  const latest = runs.findLast((run) => run.job === job);
+  if (!latest || latest.candidate !== candidates.at(-1)?.commit || latest.fix !== fixes.get(job)) return "pending";
+  return openFailure(runs, job) ? "failed" : "passed";
 }
 
 /** The time during which at least one of the runs was in progress. Pauses between the gate's passes do not count. */

@@ -1,82 +1,71 @@
 /**
- * The release gate runs all checks of the repository as jobs. Its record lists their runs, oldest first, each with
- * three hashes: of the shipped code (`product`), of the job's own test files (`files`), and of the code that schedules
- * and executes jobs (`harness`).
- *
- * `decidingRun()` takes the current hashes, and returns the run that gives a job its status. If it returns undefined,
- * the job must run again.
+ * The release gate runs all checks of the repository as jobs. Its record lists their runs, oldest first. Each run names
+ * its candidate, the newest commit that changed shipped code, and the newest commit that fixed its job.
  *
  * @module
  */
 import { assertEquals, assertThrows } from "@std/assert";
-import { decidingRun, elapsedMs, type Inputs, parseRecord, type Run, withRun } from "./record.ts";
+import type { History } from "./history.ts";
+import { elapsedMs, parseRecord, type Run, statusOf, withRun } from "./record.ts";
 
 const JOB = "unit";
-const HASHES: Inputs = { product: "original", files: "original", harness: "original" };
-/** A run of that job with those hashes. Its measurements are arbitrary. */
-const PASS: Run = { job: JOB, result: "passed", ...HASHES, seconds: 1, cpus: 1, load: 1, seed: null, started: "" };
+const MEASUREMENTS = { seconds: 1, cpus: 1, load: 1, seed: null, started: "" };
+const PASS: Run = { job: JOB, result: "passed", commit: "first", candidate: "first", ...MEASUREMENTS };
 const FAILURE: Run = { ...PASS, result: "failed" };
 
-Deno.test("decidingRun() keeps a pass while nothing changes", () => {
-  assertEquals(decidingRun([PASS], JOB, HASHES), PASS);
+/** The history since the last release, with these candidates and perhaps a fix of the job. */
+function historyOf(commits: readonly string[], fix?: string): History {
+  const candidates = commits.map((commit) => ({ commit, subject: "", changesProtocol: false }));
+  return { candidates, fixes: new Map(fix === undefined ? [] : [[JOB, fix]]) };
+}
+
+Deno.test("a job without a run is pending", () => {
+  assertEquals(statusOf([{ ...PASS, job: "other" }], JOB, historyOf(["first"])), "pending");
 });
 
-Deno.test("decidingRun() keeps a failure despite a later pass, so that a flaky job cannot be retried", () => {
-  assertEquals(decidingRun([FAILURE, PASS], JOB, HASHES), FAILURE);
+Deno.test("a pass counts while the shipped code stays the same", () => {
+  assertEquals(statusOf([PASS], JOB, historyOf(["first"])), "passed");
 });
 
-Deno.test("decidingRun() prefers a failure to an earlier pass", () => {
-  assertEquals(decidingRun([PASS, FAILURE], JOB, HASHES), FAILURE);
+Deno.test("a job is pending again when the shipped code changes", () => {
+  assertEquals(statusOf([PASS], JOB, historyOf(["first", "second"])), "pending");
 });
 
-Deno.test("decidingRun() discards a pass when the shipped code changes", () => {
-  assertEquals(decidingRun([PASS], JOB, { ...HASHES, product: "edited" }), undefined);
+Deno.test("a failure outweighs a later pass, so that a flaky job cannot be retried", () => {
+  assertEquals(statusOf([FAILURE, PASS], JOB, historyOf(["first"])), "failed");
 });
 
-Deno.test("decidingRun() discards a pass when the job's files change", () => {
-  assertEquals(decidingRun([PASS], JOB, { ...HASHES, files: "edited" }), undefined);
+Deno.test("a failure outweighs a pass on a later candidate that does not fix it", () => {
+  const laterPass = { ...PASS, candidate: "second" };
+
+  assertEquals(statusOf([FAILURE, laterPass], JOB, historyOf(["first", "second"])), "failed");
 });
 
-Deno.test("decidingRun() keeps a pass when the harness changes, which can only cause failures", () => {
-  assertEquals(decidingRun([PASS], JOB, { ...HASHES, harness: "edited" }), PASS);
+Deno.test("a failed job is pending again after a fix", () => {
+  assertEquals(statusOf([FAILURE], JOB, historyOf(["first"], "fix")), "pending");
 });
 
-Deno.test("decidingRun() discards a failure when the shipped code changes", () => {
-  assertEquals(decidingRun([FAILURE], JOB, { ...HASHES, product: "edited" }), undefined);
+Deno.test("a pass after a fix resolves the failure", () => {
+  assertEquals(statusOf([FAILURE, { ...PASS, fix: "fix" }], JOB, historyOf(["first"], "fix")), "passed");
 });
 
-Deno.test("decidingRun() discards a failure when the job's files change", () => {
-  assertEquals(decidingRun([FAILURE], JOB, { ...HASHES, files: "edited" }), undefined);
+Deno.test("a job that fails despite a fix needs another one", () => {
+  const runs = [FAILURE, { ...FAILURE, fix: "fix" }, { ...PASS, fix: "fix" }];
+
+  assertEquals(statusOf(runs, JOB, historyOf(["first"], "fix")), "failed");
 });
 
-Deno.test("decidingRun() discards a failure when the harness changes", () => {
-  assertEquals(decidingRun([FAILURE], JOB, { ...HASHES, harness: "edited" }), undefined);
+Deno.test("withRun() keeps a job's runs on earlier candidates", () => {
+  const laterPass = { ...PASS, candidate: "second" };
+
+  assertEquals(withRun([FAILURE], laterPass, historyOf(["first", "second"])), [FAILURE, laterPass]);
 });
 
-Deno.test("withRun() replaces a job's earlier pass", () => {
-  const earlierPass = { ...PASS, product: "older" };
+Deno.test("withRun() drops only its own job's runs from before the last release", () => {
+  const released = { ...PASS, candidate: "released" };
+  const otherJob = { ...released, job: "other" };
 
-  assertEquals(withRun([earlierPass], PASS), [PASS]);
-});
-
-Deno.test("withRun() keeps the latest run of another job, even after the shipped code has changed", () => {
-  const otherJob = { ...PASS, job: "other" };
-  const newPass = { ...PASS, product: "edited" };
-
-  assertEquals(withRun([otherJob], newPass), [otherJob, newPass]);
-});
-
-Deno.test("withRun() keeps a failure after an edit of the job's files, which might be reverted", () => {
-  const newPass = { ...PASS, files: "edited" };
-
-  assertEquals(withRun([FAILURE], newPass), [FAILURE, newPass]);
-});
-
-Deno.test("withRun() drops all of a job's earlier runs, even a failure, after the shipped code has changed", () => {
-  const earlierRuns = [FAILURE, { ...PASS, files: "edited" }];
-  const newPass = { ...PASS, product: "edited" };
-
-  assertEquals(withRun(earlierRuns, newPass), [newPass]);
+  assertEquals(withRun([released, otherJob], PASS, historyOf(["first"])), [otherJob, PASS]);
 });
 
 function runBetween(startSecond: number, endSecond: number): Run {
@@ -99,26 +88,6 @@ Deno.test("elapsedMs() omits a pause between runs", () => {
   assertEquals(elapsedMs([runBetween(0, 10), runBetween(100, 110)]), 20_000);
 });
 
-/** A line in the record's former format, which had one hash instead of three. */
-const OLD_LINE = JSON.stringify({ hash: "original", job: JOB, result: "passed" });
-
-Deno.test("parseRecord() skips lines of the old format", () => {
-  const text = [OLD_LINE, JSON.stringify(PASS), OLD_LINE].join("\n");
-
-  const runs = parseRecord(text, () => {});
-
-  assertEquals(runs, [PASS]);
-});
-
-Deno.test("parseRecord() warns once about several lines of the old format", () => {
-  const text = [OLD_LINE, JSON.stringify(PASS), OLD_LINE].join("\n");
-  const warnings: string[] = [];
-
-  parseRecord(text, (warning) => warnings.push(warning));
-
-  assertEquals(warnings.length, 1);
-});
-
 Deno.test("parseRecord() rejects a damaged line by its number", () => {
-  assertThrows(() => parseRecord("{}", () => {}), Error, "Line 1");
+  assertThrows(() => parseRecord("{}"), Error, "Line 1");
 });

@@ -7,34 +7,42 @@
 import { createHash } from "node:crypto";
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { messageOf } from "../../base/mod.ts";
-import { VERSION } from "../../cli/mod.ts";
-import { archiveBinary, compileBinary, rehearseCompile } from "./binary.ts";
-import { buildDeb } from "./deb.ts";
-import { billOfMaterials, type Dependencies, readDependencies } from "./dependencies.ts";
-import { buildNpmPackage } from "./npm.ts";
-import { releaseBlockers, releaseNotes, type ReleaseSource } from "./release_rules.ts";
-import { buildRpm } from "./rpm.ts";
-import { DIST, printBuilt, readSourceText, runBuildTool, SOURCE_ROOT, stageText, stagingFolder } from "./tools.ts";
-import { requireVersion } from "./verify.ts";
-
-async function hasPassed(suite: "gate" | "soak"): Promise<boolean> {
-  const status = new Deno.Command(Deno.execPath(), { args: ["task", suite, "--status"], cwd: SOURCE_ROOT });
-  return (await status.output()).success;
-}
+import { messageOf } from "../../../base/mod.ts";
+import { VERSION } from "../../../cli/mod.ts";
+import { archiveBinary, compileBinary, rehearseCompile } from "../../../deploy/packaging/binary.ts";
+import { buildDeb } from "../../../deploy/packaging/deb.ts";
+import { billOfMaterials, type Dependencies, readDependencies } from "../../../deploy/packaging/dependencies.ts";
+import { buildNpmPackage } from "../../../deploy/packaging/npm.ts";
+import { buildRpm } from "../../../deploy/packaging/rpm.ts";
+import {
+  DIST,
+  printBuilt,
+  readSourceText,
+  runBuildTool,
+  SOURCE_ROOT,
+  stageText,
+  stagingFolder,
+} from "../../../deploy/packaging/tools.ts";
+import { requireVersion } from "../../../deploy/packaging/verify.ts";
+import { readHistory } from "../gate/history.ts";
+import { discoverJobs, suiteOf } from "../gate/jobs.ts";
+import { readRecord, unreleasedRuns } from "../gate/record.ts";
+import { releaseBlockers, releaseNotes, type ReleaseSource } from "./criteria.ts";
 
 async function readSource({ hasStandIns }: Dependencies): Promise<ReleaseSource> {
   const tags = await runBuildTool("git", ["tag", "--points-at", "HEAD"]);
   // `deno task jsr` changes these two files.
   const changes = await runBuildTool("git", ["status", "--porcelain", "--", ":!deno.json", ":!deno.lock"]);
+  const history = await readHistory(SOURCE_ROOT, VERSION);
   return {
     version: VERSION,
     changelog: await readSourceText("CHANGELOG.md"),
     tags: tags.split("\n"),
     isClean: changes === "",
     hasStandIns,
-    hasPassedGate: await hasPassed("gate"),
-    hasPassedSoak: await hasPassed("soak"),
+    jobs: (await discoverJobs()).map((job) => ({ name: job.name, suite: suiteOf(job) })),
+    candidates: history.candidates,
+    runs: unreleasedRuns(await readRecord(SOURCE_ROOT), history),
   };
 }
 
@@ -65,8 +73,9 @@ async function releaseBinary(folder: string, { check }: { readonly check: boolea
     );
   }
   await requireVersion("The binary", binary);
-  // No test runs the compiled program, so it must show a failover here.
-  await printBuilt(await runBuildTool(binary, ["demo", "--check"]));
+  // No test runs the compiled program, so it must show a failover, a backup and a restore here.
+  await Deno.chmod(root.path, 0o755);
+  await printBuilt(await runBuildTool(join(SOURCE_ROOT, ".ci/check-artifact"), [binary]));
   await archiveBinary(root.path, folder);
 }
 
