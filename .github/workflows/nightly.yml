@@ -1,4 +1,5 @@
-# The pending jobs of the gate and the soak. A failure prints the command that repeats it.
+# Finds the intermittent faults that one pass misses. It ignores the gate's record, and draws new seeds. A failure prints
+# the command that repeats it with its seed.
 name: nightly
 
 on:
@@ -17,10 +18,11 @@ jobs:
         jobs:
           - gate check examples unit postgres sim fuzz
           - gate cluster
+          - gate health
           - gate incidents
           - gate install
           - soak cluster
-          - soak fuzz
+          - soak fuzz health
     runs-on: ubuntu-24.04
     # The tests need Debian's packages, and root with namespaces and a container engine.
     container:
@@ -34,7 +36,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/install --gate
-      - run: npx -y deno@2.9.10 task ${{ matrix.jobs }} --minutes 340
+      - run: npx -y deno@2.9.10 task ${{ matrix.jobs }} --again --minutes 340
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         if: always()
         with:
@@ -42,6 +44,18 @@ jobs:
           path: |
             tests/gate.jsonl
             dist/gate
+
+  simulators:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75
+    steps:
+      - uses: actions/checkout@93cb6efe18208431cddfb8368fd83d5badbf9bfd # v5.0.1
+        with:
+          persist-credentials: false
+      - uses: denoland/setup-deno@667a34cdef165d8d2b2e98dde39547c9daac7282 # v2.0.4
+        with:
+          deno-version: 2.9.10
+      - run: deno task sim --minutes 60
 
   # Nodes change between the last release and this commit, under faults.
   last-release:
