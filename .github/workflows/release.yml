@@ -57,6 +57,23 @@ jobs:
           path: dist/check-artifact
           if-no-files-found: error
 
+  # Any published advisory for a locked dependency stops the release.
+  audit:
+    needs: prepare
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@93cb6efe18208431cddfb8368fd83d5badbf9bfd # v5.0.1
+        with:
+          persist-credentials: false
+      - uses: denoland/setup-deno@667a34cdef165d8d2b2e98dde39547c9daac7282 # v2.0.4
+        with:
+          deno-version: 2.9.10
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: jsr
+      - run: deno audit
+
   test:
     needs: prepare
     runs-on: ubuntu-24.04
@@ -255,7 +272,8 @@ jobs:
   # This publishes first, so that no release is announced without its image.
   registry:
     if: github.event_name == 'push'
-    needs: [prepare, test, files, image, install, rpm, chart]
+    needs: [prepare, audit, test, files, image, install, rpm, chart]
+    environment: release
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
@@ -288,6 +306,7 @@ jobs:
 
   github:
     needs: registry
+    environment: release
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
@@ -326,6 +345,7 @@ jobs:
 
   npm:
     needs: github
+    environment: release
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
