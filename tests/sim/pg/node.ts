@@ -48,7 +48,7 @@ export interface PgDisk {
   shutdownLsn: number | null;
   /** The LSN of the last replayed record after a standby's clean shutdown. */
   restartLsn: number | null;
-  /** The WAL of a wiped directory. Its server's confirmations may still be in flight. */
+  /** The WAL of a wiped or discarded directory. Its server's confirmations may still be in flight. */
   wiped: { readonly wal: Wal; readonly atMs: number } | null;
   /** The timeline of a promotion that has not written its first record; 0 for none. */
   emptyTimeline: number;
