@@ -179,7 +179,12 @@ export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> 
       const made = JSON.parse(text);
       index = String(made.id);
     }
-    if (path.endsWith("/demote")) okValue(await client.request("POST", `/v1/nodes/${standby.id}/promote`, {}));
+    if (path.endsWith("/demote")) {
+      // Only a replica that streams can vote again, and this one may still be running its earlier reinit.
+      await until(async () => okValue(await client.request("POST", `/v1/nodes/${standby.id}/promote`, {})), {
+        what: "the demoted standby votes again",
+      });
+    }
     examples.push({ method, path, body, response: redact(text, cluster.root) });
   }
   return [
