@@ -47,8 +47,13 @@ Deno.test("the commands of docs/internals/simulator.md succeed", async () => {
   // Each block runs `deno task sim` in several ways. To save time, this uses three seeds, and one of the planted bugs
   // that the simulator must catch. A comment marks the line that would use the default of 200 seeds.
   const fewerSeeds = { "--seeds 2000": "--seeds 3", "# 200 seeds": "--seeds 3" };
+  // With 0 minutes, no random seed is run.
   const script = [
-    docBlock("docs/internals/simulator.md#raft", { ...fewerSeeds, "--planted": "--planted pg_lowest_wins" }),
+    docBlock("docs/internals/simulator.md#raft", {
+      ...fewerSeeds,
+      "--planted": "--planted pg_lowest_wins",
+      "--minutes 60": "--minutes 0",
+    }),
     docBlock("docs/internals/simulator.md#pg", fewerSeeds),
     docBlock("docs/internals/simulator.md#archive", fewerSeeds),
   ].join("");
