@@ -56,6 +56,8 @@ export interface UpgradeRequest {
   readonly maxPauseMs: number;
   /** Parameters that only the new version knows. */
   readonly settings?: Readonly<Record<string, string>>;
+  /** The roles whose code pg_upgrade may run as a superuser. */
+  readonly trustedOwners?: readonly string[];
   readonly author: string;
 }
 

@@ -10,6 +10,7 @@ import { messageOf, present, quoteShellWord, readTextFileIfExists } from "../../
 import { type Binaries, type Connections, type DataDir, LOGIN_TRIGGER_MAJOR } from "../instance/mod.ts";
 import type { DatabaseInventory } from "./catalog.ts";
 import type { UpgradeDirectories } from "./directories.ts";
+import { checkOwners, type StoppedDatabase } from "./owners.ts";
 import {
   asFlags,
   ISOLATED_SETTINGS,
@@ -38,25 +39,33 @@ export interface UpgradeContext {
   readonly connections: Connections;
   readonly directories: UpgradeDirectories;
   readonly newBinaries: Binaries;
+  /** The roles whose code pg_upgrade may run as a superuser. */
+  readonly trustedOwners: readonly string[];
   readonly signal: AbortSignal;
 }
 
 /**
  * Upgrades the rehearsal's copy or the real data directory into the new directory, and returns pg_upgrade's output.
  *
- * @throws {Error} If pg_upgrade fails, or a linked relation was modified while it ran.
+ * @throws {Error} If an untrusted role's code could run, pg_upgrade fails, or a linked relation was modified while it ran.
  */
 export async function runPgUpgrade(
   context: UpgradeContext,
   mode: "rehearsal" | "real",
   relationNames: DatabaseInventory["relations"],
 ): Promise<string> {
-  const { data, directories, newBinaries, signal } = context;
+  const { data, directories, newBinaries, trustedOwners, signal } = context;
+  const { binaries } = data.options;
   const { newDir, staging } = directories;
   const oldDir = mode === "rehearsal" ? directories.rehearsalDir : data.path;
-  const args = upgradeArguments(context, mode, oldDir);
+  const modeSettings = mode === "rehearsal" ? SCRATCH_SETTINGS : realServerSettings(binaries);
+  const settings = [...modeSettings, ...pathSettings(oldDir), KEEPS_WAL];
+  const oldServer = { binaries, dataDir: oldDir, settings, signal };
+  const args = upgradeArguments(context, mode, oldServer);
 
   const { checkpointLsn } = present(await data.control(oldDir), "the old pg_control");
+  await checkOwners(oldServer, trustedOwners);
+
   let output: string;
   try {
     output = await runUpgradeProgram(data, {
@@ -87,12 +96,10 @@ export async function runPgUpgrade(
 function upgradeArguments(
   { data, directories, newBinaries }: UpgradeContext,
   mode: "rehearsal" | "real",
-  oldDir: string,
+  { binaries: oldBinaries, dataDir: oldDir, settings: oldSettings }: StoppedDatabase,
 ): string[] {
   const { newDir } = directories;
   const { listen, superuser } = data.options;
-  const oldBinaries = data.options.binaries;
-  const oldSettings = mode === "rehearsal" ? SCRATCH_SETTINGS : realServerSettings(oldBinaries);
   // The port only names a Unix socket, which must differ from that of the node's own server.
   const port = listen.port === 1 ? 2 : 1;
 
@@ -108,7 +115,7 @@ function upgradeArguments(
     `--new-datadir=${newDir}`,
     `--old-port=${port}`,
     `--new-port=${port}`,
-    `--old-options=${serverOptions(oldBinaries, [...oldSettings, ...pathSettings(oldDir), KEEPS_WAL])}`,
+    `--old-options=${serverOptions(oldBinaries, oldSettings)}`,
     `--new-options=${serverOptions(newBinaries, [...SCRATCH_SETTINGS, ...pathSettings(newDir)])}`,
     `--socketdir=${data.socketDir}`,
     `--username=${superuser}`,

@@ -100,7 +100,7 @@ export class MajorUpgrade {
     const { data } = this;
     const oldBinaries = data.options.binaries;
     const newBinaries = await findBinaries(request.to.binDir, request.to.major);
-    const context = this.#context(newBinaries, signal);
+    const context = this.#context(request, newBinaries, signal);
     await checkPrograms(oldBinaries, newBinaries);
 
     // Remove the leftovers of an earlier attempt or upgrade.
@@ -157,7 +157,7 @@ export class MajorUpgrade {
       throw new Error("The data directory prepared for the new version is missing");
     }
 
-    const context = this.#context(await this.#findPrograms(request.to), signal);
+    const context = this.#context(request, await this.#findPrograms(request.to), signal);
     // The configuration may have changed since `prepare()` copied it.
     await directories.copyConfiguration(request);
     await directories.withoutStandbySignal(() => runPgUpgrade(context, "real", this.#relationNames));
@@ -249,8 +249,9 @@ export class MajorUpgrade {
     }
   }
 
-  #context(newBinaries: Binaries, signal: AbortSignal): UpgradeContext {
-    return { data: this.data, connections: this.connections, directories: this.#directories, newBinaries, signal };
+  #context({ trustedOwners = [] }: UpgradeRequest, newBinaries: Binaries, signal: AbortSignal): UpgradeContext {
+    const { data, connections } = this;
+    return { data, connections, directories: this.#directories, newBinaries, trustedOwners, signal };
   }
 
   /** Searches the directory that `prepare()` used, then the requested one, then the standard locations. */

@@ -58,6 +58,7 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyArchivingLa
         keepsOld: body.keep_old,
         maxPauseMs: body.max_pause_ms,
         settings: body.settings,
+        trustedOwners: body.trusted_owners,
         author: formatConfigAuthor(call.identity, body.author),
       };
       await proposeRequest(ha, {

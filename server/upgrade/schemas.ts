@@ -13,6 +13,8 @@ const MAX_PAUSE_MS = 86_400_000;
 const DEFAULT_PAUSE_MS = 300_000;
 
 const MAX_SETTINGS = 20;
+const MAX_TRUSTED_OWNERS = 1000;
+const MAX_ROLE_CHARS = 63;
 const MAX_AUTHOR_CHARS = 100;
 
 /** Five stages in order, then four outcomes. `UpgradeStage` in pg/cluster/upgrade_state.ts explains each. */
@@ -68,6 +70,7 @@ const SETTING_VALUE = v.pipe(
   v.string(),
   v.regex(/^[ -~]{0,1000}$/, "must contain at most 1000 printable ASCII characters"),
 );
+const ROLE_NAME = v.pipe(v.string(), v.nonEmpty(), v.maxLength(MAX_ROLE_CHARS));
 
 /** The contracts of the routes that `routes.ts` implements. */
 export const UPGRADE_API = {
@@ -96,6 +99,10 @@ export const UPGRADE_API = {
       settings: described(
         v.optional(v.pipe(v.record(SETTING_NAME, SETTING_VALUE), v.maxEntries(MAX_SETTINGS)), {}),
         "Parameters that exist only in the new version; each node sets them as with ALTER SYSTEM",
+      ),
+      trusted_owners: described(
+        v.optional(v.pipe(v.array(ROLE_NAME), v.maxLength(MAX_TRUSTED_OWNERS)), []),
+        "Roles whose immutable functions and domain constraints pg_upgrade may run as a superuser",
       ),
       author: v.optional(v.pipe(v.string(), v.maxLength(MAX_AUTHOR_CHARS)), ""),
     }),

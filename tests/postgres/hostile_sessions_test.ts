@@ -8,13 +8,14 @@
  *
  * @module
  */
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { present, seededRandom, systemClock } from "../../base/mod.ts";
 import { startTemporaryServer, type TemporaryServerOptions } from "../../pg/backup/postgres/temporary_server.ts";
 import { AdoptedDatabase } from "../../pg/instance/adopted_database.ts";
 import { readInventory } from "../../pg/upgrade/catalog.ts";
 import { noteOutdatedExtensions } from "../../pg/upgrade/notes.ts";
+import { checkOwners } from "../../pg/upgrade/owners.ts";
 import { analyzeAllDatabases, analyzePartitionedTables } from "../../pg/upgrade/statistics.ts";
 import { ForeignServer } from "../../server/adopt/member/foreign_server.ts";
 import { inspectServer } from "../../server/adopt/member/preflight.ts";
@@ -158,6 +159,16 @@ const JOBS: readonly Job[] = [
       // The earlier steps have installed each extension in its current version.
       assertEquals(outdatedExtensions, []);
     },
+  },
+  {
+    name: "checking the owners before pg_upgrade",
+    file: "pg/upgrade/owners.ts",
+    run: (primary) =>
+      whileStopped(primary, async () => {
+        const stopped = { binaries: PROGRAMS, dataDir: primary.dataDir, settings: [], signal };
+
+        await assertRejects(() => checkOwners(stopped, []), Error, `"${HOSTILE}" owns function public.`);
+      }),
   },
   {
     name: "analyzing all tables after a major upgrade",

@@ -44,6 +44,11 @@ const OPTIONS = {
     // Unlike other lists, this one is not split at commas, because a value may contain them.
     read: (texts: readonly (string | null)[], name: string) => texts.map((text) => parseValue(SETTING, text, name)),
   },
+  trustOwner: listOption(
+    textType("ROLE"),
+    "Let pg_upgrade run this role's immutable functions and domain constraints as a superuser; can be repeated",
+    { fallback: "none" },
+  ),
   check: flagOption("Only show each node's versions, and whether the next node can be restarted"),
   ...CONFIRM_OPTIONS,
   timeout: waitTimeoutOption(120),
@@ -59,6 +64,7 @@ async function upgradeMajor(session: CtlSession, options: Values<typeof OPTIONS>
     keep_old: options.keepOld,
     max_pause_ms: options.maxPause,
     settings: Object.fromEntries(options.set),
+    trusted_owners: [...options.trustOwner],
   };
   if (options.dryRun || !options.yes) {
     const rehearsal = await runUpgrade(session, { ...body, dry_run: true });
