@@ -21,6 +21,8 @@ import {
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import { termsOf, testConfiguration, testDisk, testEntry, testMessage } from "../../tests/kits/raft/core/fixtures.ts";
+import { drain } from "./drain.ts";
+import { step } from "./step.ts";
 
 // The timeouts of the simulated nodes.
 const HEARTBEAT_MS = 100;
@@ -119,6 +121,23 @@ Deno.test("replacements become durable with their own write, even if a later ter
     { ok: true, index: 3, term: 3 },
     { ok: true, index: 4, term: 4 },
   ]);
+});
+
+Deno.test("entries that are replaced before their write are acknowledged only once the later term is durable", () => {
+  const cluster = startCores("1 2 3");
+  const follower = coreAt(cluster, 1);
+  const after = { prevIndex: 1, prevTerm: 1, commit: 1 };
+  const oldAppend = testMessage(2, 1, 2, { kind: "append", ...after, entries: [testEntry(2, 2), testEntry(3, 2)] });
+  const newAppend = testMessage(3, 1, 3, { kind: "append", ...after, entries: [testEntry(2, 3)] });
+
+  // A node that was frozen receives both before it writes anything.
+  step(follower, follower.nowMs, { kind: "message", message: oldAppend });
+  step(follower, follower.nowMs, { kind: "message", message: newAppend });
+  const { messages, persist: write } = drain(follower);
+
+  assertEquals(messages, []);
+  assertEquals(write?.hardState?.term, 3);
+  assertEquals(write?.entries, [testEntry(2, 3)]);
 });
 
 Deno.test("a single node commits an entry only once it is durable", () => {

@@ -252,6 +252,9 @@ export function checkMessage(
   switch (message.kind) {
     case "append_response":
       if (!message.ok || message.index <= durable.lastIndex) return;
+      // A later leader may have replaced the entries before they were written. No quorum can acknowledge those, because
+      // its members would have refused that leader their votes.
+      if (term < durable.term) return;
       throw new Violation(`Node ${from} acknowledges ${message.index} but only ${durable.lastIndex} is durable`);
     case "vote_response":
       if (message.granted) checkVote(checks, message, message.to, durable);
