@@ -251,8 +251,10 @@ function checkTlsFiles(
 ): void {
   const settings = [tlsCert, tlsKey, tlsCa];
   const configured = settings.find((setting) => values.get(setting));
-  const missing = settings.filter((setting) => values.get(setting) === null).map(settingName).join(" and ");
-  if (configured && missing) values.refuseValue(configured, `, but ${missing} is not set; set all three or none`);
+  const missing = settings.filter((setting) => values.get(setting) === null).map(settingName);
+  if (!configured || missing.length === 0) return;
+  const verb = missing.length === 1 ? "is" : "are";
+  values.refuseValue(configured, `, but ${missing.join(" and ")} ${verb} not set; set all three or none`);
 }
 
 function checkTls(values: SettingValues): void {
