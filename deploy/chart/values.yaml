@@ -9,6 +9,9 @@ imagePullSecrets: []
 # PostgreSQL major version to upgrade to, such as 18. The image must contain both the old and the new version.
 # Changing the image alone does not start a major upgrade.
 upgradeTo: ""
+# Roles whose functions and domain constraints that upgrade may run as a superuser, such as [app]. It is refused if
+# another role owns any.
+upgradeTrustedOwners: []
 
 # Number of database nodes: 1, or 3 to 9.
 replicas: 3

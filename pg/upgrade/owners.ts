@@ -1,9 +1,9 @@
 /**
  * Keeps pg_upgrade from running the code of a role that the operator does not trust.
  *
- * pg_upgrade restores each schema as a superuser, into empty tables. It reads no rows, but PostgreSQL still evaluates
- * two kinds of code in definitions: immutable functions with constant arguments, and a domain's constraints when it
- * parses a constant. So an untrusted role may own neither.
+ * pg_upgrade restores each schema as a superuser. It reads no rows, but PostgreSQL still evaluates code: it folds
+ * constants, plans the queries that validate foreign keys, and checks a domain's constraints when it parses a constant.
+ * Which functions that reaches can't be predicted, so an untrusted role may own none, and no domain with a check.
  *
  * The check reads the stopped data directory that pg_upgrade is about to read. On a running server, a role could create
  * its function right afterwards.
@@ -27,9 +27,9 @@ export interface StoppedDatabase {
   readonly signal: AbortSignal;
 }
 
-const EVALUATED_OBJECTS = `
+const OBJECTS_WITH_CODE = `
 select proowner as owner, pg_catalog.pg_describe_object(tableoid, oid, 0) as object
-from pg_catalog.pg_proc where provolatile = 'i'
+from pg_catalog.pg_proc
 union all
 select typowner, pg_catalog.pg_describe_object(tableoid, oid, 0)
 from pg_catalog.pg_type where oid in (select contypid from pg_catalog.pg_constraint where contype = 'c')`;
@@ -39,7 +39,7 @@ function untrustedOwnersSql(trustedOwners: readonly string[]): string {
   const trusted = trustedOwners.map((name) => new TextEncoder().encode(name).toHex()).join(",");
   return `
 select pg_catalog.unnest(array[pg_catalog.namesend(rolname), pg_catalog.textsend(pg_catalog.min(object))])
-from (${EVALUATED_OBJECTS}) as objects join pg_catalog.pg_roles on pg_roles.oid = owner
+from (${OBJECTS_WITH_CODE}) as objects join pg_catalog.pg_roles on pg_roles.oid = owner
 where not rolsuper and pg_catalog.encode(pg_catalog.namesend(rolname), 'hex') <> all ('{${trusted}}')
 group by rolname order by rolname limit ${2 * MAX_SHOWN_LINES}`;
 }
@@ -61,9 +61,9 @@ export async function checkOwners(stopped: StoppedDatabase, trustedOwners: reado
   if (findings.size === 0) return;
 
   throw new Error(
-    `pg_upgrade can run immutable functions and the constraints of domains as a superuser. For example, ` +
-      `${[...findings.values()].join("; ")}. If you trust a role with those privileges, run pgraft ctl upgrade with ` +
-      "--trust-owner ROLE. Otherwise, drop all such objects of that role",
+    `pg_upgrade can run functions and the constraints of domains as a superuser. For example, ` +
+      `${[...findings.values()].join("; ")}. If you trust a role with those privileges, name it with ` +
+      "pgraft ctl upgrade --trust-owner ROLE. Otherwise, drop all such objects of that role",
   );
 }
 

@@ -102,7 +102,7 @@ export const UPGRADE_API = {
       ),
       trusted_owners: described(
         v.optional(v.pipe(v.array(ROLE_NAME), v.maxLength(MAX_TRUSTED_OWNERS)), []),
-        "Roles whose immutable functions and domain constraints pg_upgrade may run as a superuser",
+        "Roles whose functions and domain constraints pg_upgrade may run as a superuser",
       ),
       author: v.optional(v.pipe(v.string(), v.maxLength(MAX_AUTHOR_CHARS)), ""),
     }),

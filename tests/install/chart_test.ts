@@ -128,6 +128,12 @@ helmTest("an image with two major versions of PostgreSQL triggers no upgrade by 
   assertNotMatch(rendered, /upgrade_to/);
 });
 
+helmTest("upgradeTrustedOwners reaches the job", async () => {
+  const rendered = await render(`${OWN_SECRETS},upgradeTo=18,upgradeTrustedOwners={app}`);
+
+  assertMatch(rendered, /upgrade_trusted_owners:\n +- app\n/);
+});
+
 helmTest("upgradeTo adds one line for the job, and so restarts no pod", async () => {
   const before = await render(`${OWN_SECRETS},image.tag=17-18`);
 

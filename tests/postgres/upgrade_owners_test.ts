@@ -10,13 +10,12 @@ import { quoteIdentifier } from "../../base/mod.ts";
 import { checkOwners } from "../../pg/upgrade/owners.ts";
 import { LIMIT_MS, PROGRAMS, type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
 
-const IMMUTABLE_FUNCTION = "create function one() returns int immutable language sql as 'select 1'";
+const FUNCTION = "create function one() returns int language sql as 'select 1'";
 
 const CASES = [
-  { name: "an immutable function", sql: IMMUTABLE_FUNCTION, blocker: "function public.one()" },
+  { name: "a function", sql: FUNCTION, blocker: "function public.one()" },
   { name: "a domain's constraint", sql: "create domain small as int check (value < 9)", blocker: "type public.small" },
-  { name: "an immutable function of a trusted role", sql: IMMUTABLE_FUNCTION, trusted: ["tenant"] },
-  { name: "a stable function", sql: "create function one() returns int stable language sql as 'select 1'" },
+  { name: "a function of a trusted role", sql: FUNCTION, trusted: ["tenant"] },
   { name: "a domain without a check", sql: "create domain label as text not null" },
   { name: "a table's constraint", sql: "create table orders (id int check (id > 0))" },
   // PostgreSQL gives the functions of these to a superuser.
@@ -24,9 +23,9 @@ const CASES = [
   { name: "a range type", sql: "create type span as range (subtype = float8)" },
   // As arguments of postgres, these names could select another database.
   ...["--version", "\uFEFFpostgres", "two\nlines"].map((database) => ({
-    name: `an immutable function in the database ${JSON.stringify(database)}`,
+    name: `a function in the database ${JSON.stringify(database)}`,
     database,
-    sql: IMMUTABLE_FUNCTION,
+    sql: FUNCTION,
     blocker: "function public.one()",
   })),
 ].map((testCase) => ({ database: "shop", trusted: [], blocker: null, ...testCase }));

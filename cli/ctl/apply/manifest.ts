@@ -42,6 +42,7 @@ const FILE_SCHEMA = v.strictObject({
   tune: FLAG,
   backup: v.optional(TEXTS),
   upgrade_to: v.optional(v.pipe(v.number(), v.integer(), v.minValue(10), v.maxValue(99))),
+  upgrade_trusted_owners: v.optional(v.array(v.string())),
 });
 export type Manifest = v.InferOutput<typeof FILE_SCHEMA>;
 

@@ -125,6 +125,16 @@ Deno.test("config apply upgrades a cluster that is older than upgrade_to", async
   assertEquals(await applyUpgradeTo18({ version: "17.10" }), { code: 0, upgradesStarted: 1 });
 });
 
+Deno.test("config apply passes upgrade_trusted_owners to the upgrade", async () => {
+  const otherRoutes = fakeRoutes({ "GET /v1/cluster": { ...factsWith({ postgres: "17.10" }), findings: [] } });
+  const node: FakeResponder = (request, count) =>
+    request.path === "/v1/upgrade" ? upgradeResponse(UPGRADED) : otherRoutes(request, count);
+
+  const { seen } = await ctl(APPLY, node, { input: "upgrade_to: 18\nupgrade_trusted_owners: [app]" });
+
+  assertEquals(seen.find(({ method }) => method === "POST")?.body, { to: "18", trusted_owners: ["app"], author: "" });
+});
+
 Deno.test("config apply retries a failed upgrade", async () => {
   assertEquals(await applyUpgradeTo18({ version: "17.10", lastUpgrade: "failed" }), { code: 0, upgradesStarted: 1 });
 });

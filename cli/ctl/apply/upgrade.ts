@@ -36,7 +36,7 @@ export async function planUpgrade(session: CtlSession, manifest: Manifest): Prom
     if (isRunning) return await followUpgrade(session, upgrade.number);
 
     await waitUntilServing(session, members.map(({ name }) => name));
-    return await runUpgrade(session, { to: String(to) });
+    return await runUpgrade(session, { to: String(to), trusted_owners: manifest.upgrade_trusted_owners ?? [] });
   };
   return [{
     lines: [`~ Upgrade to PostgreSQL ${to} (cannot be rolled back)`],

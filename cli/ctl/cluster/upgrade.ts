@@ -46,7 +46,7 @@ const OPTIONS = {
   },
   trustOwner: listOption(
     textType("ROLE"),
-    "Let pg_upgrade run this role's immutable functions and domain constraints as a superuser; can be repeated",
+    "Let pg_upgrade run this role's functions and domain constraints as a superuser; can be repeated",
     { fallback: "none" },
   ),
   check: flagOption("Only show each node's versions, and whether the next node can be restarted"),

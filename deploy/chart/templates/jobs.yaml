@@ -81,6 +81,7 @@ fi
 {{- range $name, $database := .Values.databases }}{{ if $database }}{{ $_ := set $databases $name $database }}{{ end }}{{ end }}
 {{- $wanted := dict "nodes" $members "users" $users "databases" $databases "parameters" .Values.parameters "hba" .Values.hba "tune" true }}
 {{- with .Values.upgradeTo }}{{ $_ := set $wanted "upgrade_to" (int .) }}{{ end }}
+{{- with .Values.upgradeTrustedOwners }}{{ $_ := set $wanted "upgrade_trusted_owners" . }}{{ end }}
 {{- /* A value that was forgotten must not turn backups off. */}}
 {{- if .Values.backup.repository }}
 {{- $_ := set $wanted "backup" (merge (dict "repository" .Values.backup.repository) .Values.backup.settings) }}

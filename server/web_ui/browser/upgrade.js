@@ -10,6 +10,11 @@ import { actionButton } from "./core/dialog.js";
 import { durationText, shellQuote, timeText } from "./core/format.js";
 import { describeSessionImpact } from "./impact.js";
 
+/** @param {string} text Names that are separated by commas. */
+function roleNames(text) {
+  return text.split(",").map((name) => name.trim()).filter((name) => name !== "");
+}
+
 /**
  * Starts an upgrade or its dry run. If `last` was a successful dry run, its target version is prefilled.
  *
@@ -34,10 +39,19 @@ function upgradeAction(last) {
         label: "Mode",
         options: [["--dry-run", "Dry run"], ["", "Upgrade"], ["--keep-old", "Upgrade and allow rollback"]],
       },
+      { name: "owners", label: "Roles whose functions pg_upgrade may run as a superuser, separated by commas" },
     ],
-    command: ({ to = "", how }) => `pgraft ctl upgrade --to ${shellQuote(to.trim() || "VERSION")} ${how}`.trim(),
-    async plan({ to = "", how }) {
-      const body = { to: to.trim(), dry_run: how === "--dry-run", keep_old: how === "--keep-old" };
+    command({ to = "", how = "", owners = "" }) {
+      const trustFlags = roleNames(owners).map((role) => `--trust-owner ${shellQuote(role)}`);
+      return ["pgraft ctl upgrade --to", shellQuote(to.trim() || "VERSION"), ...trustFlags, how].join(" ").trim();
+    },
+    async plan({ to = "", how, owners = "" }) {
+      const body = {
+        to: to.trim(),
+        dry_run: how === "--dry-run",
+        keep_old: how === "--keep-old",
+        trusted_owners: roleNames(owners),
+      };
       const effects = [
         "Every node checks the new binaries, and the primary tests pg_upgrade on a copy of the schema. Writes continue.",
       ];
