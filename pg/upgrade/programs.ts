@@ -38,6 +38,17 @@ export const ISOLATED_SETTINGS = [
 /** The settings of a server in the staging directory, whose WAL must not reach the archive. */
 export const SCRATCH_SETTINGS = [...ISOLATED_SETTINGS, "archive_mode=off"];
 
+/**
+ * The restore must read the schema exactly as the dump wrote it, whatever defaults a database's owner has chosen.
+ * SQL_ASCII turns off the conversion between encodings, which can replace characters.
+ */
+const DUMP_SETTINGS = [
+  "client_encoding=SQL_ASCII",
+  "backslash_quote=safe_encoding",
+  "array_nulls=on",
+  "transform_null_equals=off",
+];
+
 interface ProgramCall {
   /** The installation to take the program from: the old version or the new one. */
   readonly binaries: Binaries;
@@ -57,12 +68,14 @@ interface ProgramCall {
  */
 export async function runUpgradeProgram(data: DataDir, call: ProgramCall): Promise<string> {
   const { binaries, name, args, stdin = "", directory = "/", signal } = call;
+  // Use the running version's session settings, because pg_upgrade's old server must recognize them.
+  const { PGOPTIONS } = clientEnvironment(data.options.binaries.major, "superuser");
+  const dumpFlags = name === "pg_upgrade" ? asFlags(DUMP_SETTINGS) : [];
   const { code, stdout, stderr } = await runCommand(join(binaries.dir, name), args, {
     signal,
     stdin,
     directory: await pathExists(directory) ? directory : "/",
-    // Use the running version's session settings, because pg_upgrade's old server must recognize them.
-    env: clientEnvironment(data.options.binaries.major, "superuser"),
+    env: { PGOPTIONS: [PGOPTIONS, ...dumpFlags].join(" ") },
     timeoutMs: STEP_TIMEOUT_MS,
   });
   if (code === 0) return stdout;

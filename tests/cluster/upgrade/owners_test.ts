@@ -11,6 +11,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { siblingsOf } from "../../../pg/instance/mod.ts";
+import { runShellOnNode } from "../../kits/docs/shell_kit.ts";
 import { okValue, until } from "../../kits/nodes/mod.ts";
 import { onPrimary } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -79,3 +80,23 @@ async function runSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> 
 Deno.test(`a major upgrade with a hostile owner${LACKS_NEW}`, { ignore: LACKS_NEW !== "" }, async (t) => {
   await withPgCluster(ONE_NODE, (cluster) => runSteps(t, cluster));
 });
+
+/** A conversion from UTF8 to SJIS and back turns the yen sign into a backslash. The other case needs no conversion. */
+const ENCODINGS = [{ server: "UTF8", client: "SJIS" }, { server: "LATIN1", client: "LATIN1" }];
+
+for (const { server, client } of ENCODINGS) {
+  const name = `an upgrade preserves a ${server} schema whose database sets client_encoding to ${client}`;
+  Deno.test(name + LACKS_NEW, { ignore: LACKS_NEW !== "" }, async () => {
+    await withPgCluster(ONE_NODE, async (cluster) => {
+      await onPrimary(cluster, `create database shop encoding '${server}' locale 'C' template template0`);
+      const { primary } = await cluster.settled();
+      const inShop = (sql: string) => runShellOnNode(primary.agent, `pgraft ctl sql query -d shop -o csv "${sql}"`);
+      await inShop("create table prices (currency text default '¥')");
+      await onPrimary(cluster, `alter database shop set client_encoding = ${client}`);
+
+      await upgrade(cluster);
+
+      assertMatch(await inShop("insert into prices default values returning currency"), /¥/);
+    });
+  });
+}
