@@ -39,10 +39,10 @@ export const ISOLATED_SETTINGS = [
 export const SCRATCH_SETTINGS = [...ISOLATED_SETTINGS, "archive_mode=off"];
 
 /**
- * The restore must read the schema exactly as the dump wrote it, whatever defaults a database's owner has chosen.
- * SQL_ASCII turns off the conversion between encodings, which can replace characters.
+ * pg_upgrade and vacuumdb read definitions and names, and send them back in a superuser's statements. An owner's
+ * defaults must not alter them on the way. SQL_ASCII turns off the conversion between encodings, which can be lossy.
  */
-const DUMP_SETTINGS = [
+const VERBATIM_SETTINGS = [
   "client_encoding=SQL_ASCII",
   "backslash_quote=safe_encoding",
   "array_nulls=on",
@@ -70,12 +70,11 @@ export async function runUpgradeProgram(data: DataDir, call: ProgramCall): Promi
   const { binaries, name, args, stdin = "", directory = "/", signal } = call;
   // Use the running version's session settings, because pg_upgrade's old server must recognize them.
   const { PGOPTIONS } = clientEnvironment(data.options.binaries.major, "superuser");
-  const dumpFlags = name === "pg_upgrade" ? asFlags(DUMP_SETTINGS) : [];
   const { code, stdout, stderr } = await runCommand(join(binaries.dir, name), args, {
     signal,
     stdin,
     directory: await pathExists(directory) ? directory : "/",
-    env: { PGOPTIONS: [PGOPTIONS, ...dumpFlags].join(" ") },
+    env: { PGOPTIONS: [PGOPTIONS, ...asFlags(VERBATIM_SETTINGS)].join(" ") },
     timeoutMs: STEP_TIMEOUT_MS,
   });
   if (code === 0) return stdout;
