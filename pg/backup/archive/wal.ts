@@ -92,8 +92,9 @@ export function piecesOf({ ranges, histories }: ListedWal, history: WalHistory):
  */
 export function stretchesOf(pieces: readonly Piece[], knownLsn: Lsn): WalStretch[] {
   const stretches: { startLsn: Lsn; endLsn: Lsn; atMs: number }[] = [];
+  // What an abandoned timeline names as durable counts only up to the fork, to which its piece is clipped.
   const durableLsn = pieces.reduce(
-    (lsn, piece) => Math.max(lsn, piece.kind === "object" ? piece.durableLsn : piece.endLsn),
+    (lsn, piece) => Math.max(lsn, piece.kind === "object" ? Math.min(piece.durableLsn, piece.endLsn) : piece.endLsn),
     knownLsn,
   );
   for (const { startLsn, endLsn, atMs } of pieces) {

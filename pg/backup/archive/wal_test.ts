@@ -84,6 +84,23 @@ for (const { name, segments, absent, readable } of ABSENT_SEGMENTS) {
   });
 }
 
+Deno.test("what an abandoned timeline had archived after the fork does not turn an unfinished upload into a hole", () => {
+  const oldHistory = [{ timeline: 1, beginLsn: 0 }];
+  const newHistory = [...oldHistory, { timeline: 2, beginLsn: 0.25 * SEGMENT }];
+  const object = { kind: "object", key: "", atMs: 1 } as const;
+  const ranges = [
+    // The old primary's upload began when the archive was complete up to the middle of segment 0.
+    { ...object, timeline: 1, startLsn: 0, endLsn: SEGMENT, durableLsn: 0.5 * SEGMENT },
+    // The new primary uploads segments 0 and 1 in parallel, and only the second has arrived.
+    { ...object, timeline: 2, startLsn: SEGMENT, endLsn: 2 * SEGMENT, durableLsn: 0.25 * SEGMENT },
+  ];
+  const histories = new Map([[1, oldHistory], [2, newHistory]]);
+
+  const { stretches } = archivedWalOf(createMemoryStore(), { ranges, histories }, newHistory, SEGMENT);
+
+  assertEquals(formatRanges(stretches), "0-0.25");
+});
+
 /** Two full folders, and the current one. */
 const THREE_FOLDERS = { segments: 20 };
 const INDEX_KEYS = await listKeys((await archiveWith(THREE_FOLDERS)).store, WAL_INDEX);
