@@ -187,7 +187,8 @@ export function rewindSimData(scheduler: Scheduler, options: RewindOptions): Pro
 export function readSimArchive(sim: PgSim, node: SimPgNode, epoch: Epoch, toLsn: Lsn): WalFile[] {
   const source = sim.nodes.get(grantOf(committedState(sim), epoch)?.winner.id ?? 0);
   if (source?.proc?.epoch !== epoch) throw new InstanceError("timeout", "The archive does not answer");
-  checkJoin(sim, node, source);
+  // An operator can promote the server after the agent has observed it. A primary replays no file (R14).
+  if (node.proc?.mode !== "primary") checkJoin(sim, node, source);
   const { wal, roles } = source.disk;
   const file = { name: "", bytes: new Uint8Array(SEGMENT_BYTES) };
   ARCHIVED.set(file, { wal: { ...wal, records: wal.records.filter(({ lsn }) => lsn < toLsn) }, roles });
