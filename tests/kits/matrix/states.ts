@@ -21,10 +21,9 @@ export interface DatabaseState {
   readonly crashesPromotion?: true;
 }
 
-/** The parameters of every server in the matrix. */
+/** The parameters of every server in the matrix. The lock table keeps its default size, which differs by version. */
 export const MATRIX_PARAMETERS = {
   max_prepared_transactions: "5",
-  max_locks_per_transaction: "64",
   wal_level: "logical",
 };
 
