@@ -74,9 +74,8 @@ function countHolding({ nodes, world }: PgSim, copies: readonly DataDirId[], rec
   return copies.filter(({ id }) => {
     const disk = nodes.get(id)?.disk;
     if (!disk) return false;
-    const { wiped } = disk;
-    const isLate = wiped !== null && world.nowMs - wiped.atMs < UNDER_WAY_MS;
-    return hasWalRecord(disk.wal, record) || isLate && hasWalRecord(wiped.wal, record);
+    const recentlyWiped = disk.wiped.filter(({ atMs }) => world.nowMs - atMs < UNDER_WAY_MS);
+    return [disk, ...recentlyWiped].some(({ wal }) => hasWalRecord(wal, record));
   }).length;
 }
 

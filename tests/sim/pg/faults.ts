@@ -179,7 +179,7 @@ export function loseDirectory(sim: PgSim, node: SimPgNode): void {
   disk.kind = "empty";
   disk.conninfo = null;
   disk.emptyTimeline = 0;
-  disk.wiped = { wal: disk.wal, atMs: sim.world.nowMs };
+  disk.wiped.push({ wal: disk.wal, atMs: sim.world.nowMs });
   disk.wal = { records: [], tail: 0, history: [] };
   disk.shutdownLsn = null;
 }

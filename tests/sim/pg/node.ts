@@ -48,8 +48,8 @@ export interface PgDisk {
   shutdownLsn: number | null;
   /** The LSN of the last replayed record after a standby's clean shutdown. */
   restartLsn: number | null;
-  /** The WAL of a wiped or discarded directory. Its server's confirmations may still be in flight. */
-  wiped: { readonly wal: Wal; readonly atMs: number } | null;
+  /** The WAL of each wiped or discarded directory. Its server's confirmations may still be in flight. */
+  readonly wiped: { readonly wal: Wal; readonly atMs: number }[];
   /** The timeline of a promotion that has not written its first record; 0 for none. */
   emptyTimeline: number;
   /** The highest timeline with a history file, from fillers or streaming. */
@@ -393,7 +393,7 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
       isCorrupt: false,
       shutdownLsn: null,
       restartLsn: null,
-      wiped: null,
+      wiped: [],
       emptyTimeline: 0,
       knownTimeline: 1,
       hbaOpen: false,

@@ -185,7 +185,7 @@ function modelData(scheduler: Scheduler): Postgres["data"] {
     recycle: () =>
       scheduler.act([1, 5], () => {
         checkDiscard(sim, node, "deletes");
-        disk.wiped = { wal: disk.wal, atMs: sim.world.nowMs };
+        disk.wiped.push({ wal: disk.wal, atMs: sim.world.nowMs });
         Object.assign(disk, { kind: "empty", wal: { records: [], tail: 0, history: [] }, shutdownLsn: null });
       }),
     moveAside: (suffix) =>

@@ -105,7 +105,8 @@ async function swap(scheduler: Scheduler): Promise<void> {
     if (disk.kind === "empty") return;
     if (beside.hasFormer) throw new InstanceError("bad_directory", "The old files' place is taken");
     beside.hasFormer = true;
-    Object.assign(disk, { kind: "empty", wiped: { wal: disk.wal, atMs: sim.world.nowMs }, wal: createWal() });
+    disk.wiped.push({ wal: disk.wal, atMs: sim.world.nowMs });
+    Object.assign(disk, { kind: "empty", wal: createWal() });
   });
   await scheduler.act([1, 10], () => {
     const linked = present(beside.linked, "a new directory");
