@@ -409,6 +409,7 @@ async function runRouterUntilHealthWarns(fixture: Fixture): Promise<void> {
   const { shell, first } = fixture;
   const { token = "" } = await fixture.call("/v1/tokens", { name: "router", permission: "route" });
   const router = shell.machine("router");
+  const warning = "certificate of .*(token router) expires soon";
 
   // $! is the router. The loop fails if it has exited, and the trap stops it at the end.
   await shell.run(`umask 077; echo ${token} > router.token
@@ -417,7 +418,7 @@ async function runRouterUntilHealthWarns(fixture: Fixture): Promise<void> {
       --read-only ${router.api} --read-write 127.0.0.1:${router.routerPort} \\
       --tls-cert router.crt --tls-key router.key > router.log 2>&1 &
     trap "kill $!; wait" EXIT
-    until pgraft ctl --config ${first.config} health | grep 'standalone router expires'; do kill -0 $!; sleep 1; done`);
+    until pgraft ctl --config ${first.config} health | grep '${warning}'; do kill -0 $!; sleep 1; done`);
 }
 
 async function testExpiryWarnings(t: Deno.TestContext, fixture: Fixture): Promise<void> {
