@@ -47,11 +47,19 @@ const OTHER_VERSIONS: Readonly<Record<string, readonly number[]>> = {
   "cluster/warming": [POSTGRES.oldest, POSTGRES.newest],
 };
 
+/** These need Debian's PostGIS. As a job of their own, they let their shard run on the image's version. */
+const POSTGIS_TESTS: TestJob = {
+  name: "postgres/extension_schemas",
+  kind: "postgres",
+  files: ["tests/postgres/extension_schemas_test.ts"],
+};
+
 /** These run on the system's version instead of the image's. */
 const SYSTEM_POSTGRES = [
   // Debian's extensions and its pgBackRest support only its own version.
   "cluster/backup/archive_command",
   "cluster/router/transparency",
+  POSTGIS_TESTS.name,
   // This upgrades from a build with PAM, which only Debian's has.
   "cluster/upgrade/build_options",
   // This tests npm's build of the image's version, over which an installed one would take precedence.
@@ -126,6 +134,10 @@ function testJobs(tests: TestJob): GateJob[] {
   return [job, ...others.map((major) => ({ ...job, name: `${job.name}@${major}`, postgres: major }))];
 }
 
+function withoutPostgisTests(tests: TestJob): TestJob {
+  return { ...tests, files: tests.files.filter((file) => !POSTGIS_TESTS.files.includes(file)) };
+}
+
 function task(name: string, command: string, seedFlag: string | null = null): GateJob {
   const work: Work = { kind: "program", args: ["task", ...command.split(" ")], seedFlag };
   return { name, work, postgres: null, expectedSeconds: DEFAULT_SECONDS };
@@ -158,7 +170,8 @@ function shards(count: number, create: (shard: number) => GateJob): GateJob[] {
 }
 
 export async function discoverJobs(): Promise<GateJob[]> {
-  const tests = [await examplesJob(), ...planJobs(await listFiles("", "_test.ts"))];
+  const planned = planJobs(await listFiles("", "_test.ts"));
+  const tests = [await examplesJob(), ...planned.map(withoutPostgisTests), POSTGIS_TESTS];
   const jobs = [
     task("check", "check"),
     ...tests.flatMap(testJobs),
