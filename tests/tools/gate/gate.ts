@@ -22,7 +22,7 @@ import {
   withRun,
   writeRecord,
 } from "./record.ts";
-import { type Demand, estimateSeconds, nextJob } from "./schedule.ts";
+import { currentSlowdown, type Demand, estimateSeconds, nextJob } from "./schedule.ts";
 
 export interface PassOptions {
   readonly bundle: string;
@@ -59,6 +59,8 @@ export class Gate {
   #record: readonly Run[];
   /** The runs that decide the jobs' statuses. */
   readonly #runs: Run[];
+  /** For each job of this pass that had passed before: its CPU time divided by the recorded one. */
+  readonly #cpuTimeRatios: number[] = [];
   /** Orders the writes of jobs that end together. */
   #lastWrite: Promise<void> = Promise.resolve();
 
@@ -90,7 +92,8 @@ export class Gate {
     while (!signal.aborted) {
       const busy = await sampleBusyShare(SCHEDULE_INTERVAL_MS);
       const seconds = (options.deadlineMs - performance.now()) / 1000;
-      const next = nextJob([...queue], [...running.keys()], { cpus: CPUS, busy, seconds });
+      const slowdown = currentSlowdown(this.#cpuTimeRatios);
+      const next = nextJob([...queue], [...running.keys()], { cpus: CPUS, busy, slowdown, seconds });
       if (signal.aborted || (!next && running.size === 0)) break;
       const lane = next && freeLanes.shift();
       if (!next || !lane) continue;
@@ -176,6 +179,11 @@ export class Gate {
   }
 
   #save(run: Run): Promise<void> {
+    const previous = this.#record.findLast(({ job, result }) => job === run.job && result === "passed");
+    if (run.cpus && previous?.cpus) {
+      this.#cpuTimeRatios.push(run.cpus * run.seconds / (previous.cpus * previous.seconds));
+    }
+
     this.#runs.push(run);
     this.#record = withRun(this.#record, run, this.#history);
     this.#lastWrite = this.#lastWrite.then(() => writeRecord(REPOSITORY_ROOT, this.#record));

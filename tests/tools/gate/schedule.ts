@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { median } from "../../bench/measure/figures.ts";
 
 /** What the scheduler knows of a job. */
 export interface Demand {
@@ -23,6 +24,8 @@ export interface Capacity {
   readonly cpus: number;
   /** The share of all CPU time that was in use a moment ago, from 0 to 1. */
   readonly busy: number;
+  /** How many times their recorded CPU time jobs need at present; see {@linkcode currentSlowdown}. */
+  readonly slowdown: number;
   /** A job starts only if it is expected to take no longer than this. */
   readonly seconds: number;
 }
@@ -33,6 +36,16 @@ const MAX_PLANNED_SHARE = 0.9;
 const MAX_BUSY_SHARE = 0.75;
 /** A job that uses one CPU all the time has no bursts. Counting it as less lets two run on two CPUs. */
 const MAX_CPUS_PER_JOB = 0.9;
+/** The number of finished jobs from which the slowdown is estimated. One alone may have had an expensive seed. */
+const SLOWDOWN_SAMPLES = 5;
+
+/**
+ * Estimates how much slower the CPUs are than when the record was made. It may come from another machine, and the speed
+ * of a virtual machine varies. Each ratio is a finished job's CPU time divided by its recorded one, oldest first.
+ */
+export function currentSlowdown(ratios: readonly number[]): number {
+  return ratios.length === 0 ? 1 : Math.max(1, median(ratios.slice(-SLOWDOWN_SAMPLES)));
+}
 
 /** Returns the first job of the queue that may start beside the running ones, if there is one. */
 export function nextJob<J extends Demand>(
@@ -44,9 +57,11 @@ export function nextJob<J extends Demand>(
   if (running.length === 0) return inTime[0];
   if (capacity.busy > MAX_BUSY_SHARE || running.some(({ lock }) => lock === "machine")) return undefined;
 
+  // On slower CPUs a computation only takes longer, but nodes must do the same work in the same time.
+  const cpusOf = ({ cpus, priority }: Demand): number => plannedCpus(cpus) * (priority ? capacity.slowdown : 1);
   return inTime.find((job) => {
     const isLocked = job.lock === "machine" || (job.lock !== null && running.some(({ lock }) => lock === job.lock));
-    const cpus = [job, ...running].reduce((sum, { cpus }) => sum + plannedCpus(cpus), 0);
+    const cpus = [job, ...running].reduce((sum, one) => sum + cpusOf(one), 0);
     const priorities = new Set([job, ...running].map(({ priority }) => priority));
     const wouldStarve = priorities.has("raised") && priorities.has("normal");
     return !isLocked && !wouldStarve && cpus <= MAX_PLANNED_SHARE * capacity.cpus;

@@ -7,10 +7,10 @@
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { discoverJobs, priorityOf } from "./jobs.ts";
-import { type Capacity, type Demand, nextJob } from "./schedule.ts";
+import { type Capacity, currentSlowdown, type Demand, nextJob } from "./schedule.ts";
 
 /** `busy` is the share of CPU time in use, and `seconds` the time that remains. Jobs may use 90% of the CPUs: 1.8. */
-const MACHINE: Capacity = { cpus: 2, busy: 0, seconds: 600 };
+const MACHINE: Capacity = { cpus: 2, busy: 0, slowdown: 1, seconds: 600 };
 /** A job that fits beside any other. `cpus` is its mean use of CPUs. */
 const SMALL_JOB: Demand = { cpus: 0.1, seconds: 60, lock: null, priority: null };
 
@@ -43,6 +43,32 @@ Deno.test("nextJob() starts a job that needs more than 1.8 CPUs if nothing else 
 
 Deno.test("nextJob() holds even a small job back while the machine is more than 75% busy", () => {
   assertEquals(nextJob([SMALL_JOB], [SMALL_JOB], { ...MACHINE, busy: 0.9 }), undefined);
+});
+
+Deno.test("nextJob() holds nodes back that would fit only if the CPUs had their recorded speed", () => {
+  const job: Demand = { ...SMALL_JOB, cpus: 0.5, priority: "normal" };
+  const running: Demand[] = [{ ...SMALL_JOB, cpus: 0.3, priority: "normal" }];
+
+  assertEquals(nextJob([job], running, { ...MACHINE, slowdown: 2 }), job);
+  assertEquals(nextJob([job], running, { ...MACHINE, slowdown: 3 }), undefined);
+});
+
+Deno.test("nextJob() starts two single-threaded jobs without nodes, however slow the CPUs are", () => {
+  const job = { ...SMALL_JOB, cpus: 1 };
+  const running = [{ ...SMALL_JOB, cpus: 1 }];
+
+  assertEquals(nextJob([job], running, { ...MACHINE, slowdown: 3 }), job);
+});
+
+Deno.test("currentSlowdown() is the median ratio of the last five jobs", () => {
+  const older = [1, 1, 1, 1];
+
+  assertEquals(currentSlowdown([...older, 1.6, 3.7, 5.2, 5.5, 1.5]), 3.7);
+});
+
+Deno.test("currentSlowdown() is 1 before any job has finished, and if jobs need less CPU time than recorded", () => {
+  assertEquals(currentSlowdown([]), 1);
+  assertEquals(currentSlowdown([0.5, 0.4, 0.6]), 1);
 });
 
 Deno.test("nextJob() holds a job back that would take longer than the remaining time", () => {
