@@ -43,9 +43,10 @@ export const PRIMARY_CRASHES: readonly PgTestScenario[] = [
   }],
 ];
 
-/** Other processes that crash or freeze. */
-export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
-  ["the primary's agent is killed and restarted, which no client notices", async ({ cluster, ledger, before }) => {
+/** This holds only if the agent returns within the grace period, which is `failover_timeout`. */
+export const AGENT_RESTART: PgTestScenario = [
+  "the primary's agent is killed and restarted, which no client notices",
+  async ({ cluster, ledger, before }) => {
     await before.primary.killAgent();
     before.primary.restart();
     await before.primary.agent.ready();
@@ -55,7 +56,11 @@ export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
     assertEquals(after.primary.id, before.primary.id);
     assertEquals(after.epoch, before.epoch);
     assertEquals(ledger.rows().filter(({ outcome }) => outcome !== "acknowledged"), []);
-  }],
+  },
+];
+
+/** Other processes that crash or freeze. */
+export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
   ["the primary's node is killed while WAL replay is paused on the standbys (T37)", async (scenario) => {
     const { cluster, ledger, before: { primary } } = scenario;
     for (const standby of await cluster.standbys()) await standby.query("select pg_wal_replay_pause()");

@@ -8,7 +8,7 @@
  */
 import { EVENTS, STATES, testCells } from "../../kits/matrix/mod.ts";
 import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
-import { assertLedgerDetectsDamage, CRASH_SCENARIOS } from "./crashes.ts";
+import { AGENT_RESTART, assertLedgerDetectsDamage, CRASH_SCENARIOS } from "./crashes.ts";
 import { IMPOSTOR_ROLE, IMPOSTOR_SCENARIOS } from "./impostors.ts";
 import { REJOIN_SCENARIOS } from "./rejoin.ts";
 
@@ -25,11 +25,16 @@ testCells("clients can do what they could on a plain PostgreSQL after", SINGLE_N
   [STATES.superuserDefaults, EVENTS.backendKilled],
 ]);
 
+/** Makes the grace period so long that the time which an agent needs to start on a busy machine decides nothing. */
+const LONG_GRACE_PERIOD = { flags: { "cluster-failover-timeout": "120s" } };
+
+testOnCluster("no failover starts when", LONG_GRACE_PERIOD, stepsUnderLoad([AGENT_RESTART], "heavy"));
+
 /** Lets the role that poses as a standby connect for replication. */
 const IMPOSTOR_HBA_RULE = `host replication ${IMPOSTOR_ROLE} 127.0.0.1/32 trust`;
 
 testOnCluster("no acknowledged row is lost when", { hba: [IMPOSTOR_HBA_RULE] }, [
-  // Postmasters, pgraft processes and whole nodes are killed or frozen. Under heavy load, that hits commits in flight.
+  // Postmasters and whole nodes are killed or frozen. Under heavy load, that hits commits in flight.
   ...stepsUnderLoad(CRASH_SCENARIOS, "heavy"),
   // Old primaries return, and an operator promotes or starts servers behind pgraft's back.
   ...stepsUnderLoad(REJOIN_SCENARIOS, "light"),
