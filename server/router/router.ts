@@ -18,6 +18,7 @@ import {
   isUnspecified,
   messageOf,
   nullIf,
+  openFileLimit,
   pause,
   Scope,
 } from "../../base/mod.ts";
@@ -122,6 +123,8 @@ export class Router {
   readonly #requests: LoopRequests;
   readonly #lease: LeaseKeeper;
   readonly #tester: SelfTester | null;
+  /** Read once, so that threads which restart while the limit is lowered do not keep the lower one. */
+  readonly #fileLimit = openFileLimit();
   /** How far each loop has come before a planned stop. */
   readonly #progress = new Map<number, StopProgress>();
 
@@ -356,6 +359,7 @@ export class Router {
     // `refreshRoutes()` below sends the settings that have changed since the router's start.
     const pool: ThreadPool = new ThreadPool(
       this.startSettings,
+      this.#fileLimit,
       (event, loop) => this.#onThreadEvent(pool, event, loop),
     );
     const ports = await pool.start();

@@ -8,7 +8,7 @@ import { messageOf, Scope } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Libc } from "./data_path/io/libc.ts";
 import type { ListeningPorts, LoopSettings, LoopStart, ThreadCommand, ThreadEvent } from "./data_path/ipc/messages.ts";
-import { SharedState } from "./data_path/ipc/shared_state.ts";
+import { allocateSharedMemory, SharedState } from "./data_path/ipc/shared_state.ts";
 import { RouterThread } from "./router_thread.ts";
 
 const LOG = logger("router");
@@ -18,7 +18,7 @@ const REPLAYED_COMMANDS: readonly ThreadCommand["kind"][] = ["table", "lease", "
 /** The router's threads, each with one event loop. The first listens; more start as clients arrive. */
 export class ThreadPool {
   readonly #libc = new Libc();
-  readonly #shared = new SharedState();
+  readonly #shared: SharedState;
   readonly #threads: RouterThread[] = [];
   readonly #scope = new Scope();
   /** The last command of each replayed kind. */
@@ -32,8 +32,10 @@ export class ThreadPool {
   /** The hosts in `settings` must be IP addresses. `onEvent` also gets the index of the loop. */
   constructor(
     private readonly settings: LoopSettings,
+    fileLimit: number,
     private readonly onEvent: (event: ThreadEvent, loop: number) => void,
   ) {
+    this.#shared = new SharedState(allocateSharedMemory(fileLimit));
     this.#scope.defer(() => this.#ended.resolve(this.#failure));
     this.#scope.defer(() => this.#libc.close());
     this.#scope.defer(() => this.#closeQueuedClients());

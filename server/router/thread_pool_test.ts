@@ -7,6 +7,7 @@
  * @module
  */
 import { assertEquals, assertStringIncludes } from "@std/assert";
+import { openFileLimit } from "../../base/mod.ts";
 import { until } from "../../tests/kits/nodes/mod.ts";
 import type { LoopSettings, ThreadCommand } from "./data_path/ipc/messages.ts";
 import { EMPTY_ROUTING_TABLE } from "./data_path/route_table.ts";
@@ -78,7 +79,7 @@ async function repeatWithoutLeak(scenario: () => Promise<void>): Promise<void> {
 function createPool(): { pool: ThreadPool; countClients: () => Promise<readonly number[]> } {
   let reply = Promise.withResolvers<readonly number[]>();
   let requestId = 0;
-  const pool = new ThreadPool(SETTINGS, (event, thread) => {
+  const pool = new ThreadPool(SETTINGS, openFileLimit(), (event, thread) => {
     // Thread 0 replies for all.
     if (thread === 0 && event.kind === "reply" && event.reply && "threads" in event.reply) {
       reply.resolve(event.reply.threads);

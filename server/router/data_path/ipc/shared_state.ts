@@ -5,12 +5,13 @@
  * @module
  */
 import { randomBytes, randomInt } from "node:crypto";
-import { type HostPort, present } from "../../../../base/mod.ts";
+import { budgetFileDescriptors, type HostPort, present } from "../../../../base/mod.ts";
 import { decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "../io/sockaddr.ts";
 import { AddressQuotas, claimUnit, QUOTA_WORDS } from "./address_quotas.ts";
 import { CancelKeyFilter, KEY_SECRET_BYTES, KEY_SLOTS } from "./cancel_key_filter.ts";
 
 const MAX_LOOPS = 64;
+const MAX_CLIENTS_IN_STARTUP = 1000;
 
 // The words of `counters`: three single ones, and then five rows with a word for each loop.
 /** The number of running loops. */
@@ -48,6 +49,11 @@ export interface SharedMemory extends Readonly<Record<"counters" | "rings" | "qu
   readonly seed: number;
   /** Hides which cancel keys share a slot of `keys`. */
   readonly keySecret: Uint8Array;
+  /**
+   * The open file limit when the router started. A thread must not read it again: with a lower one, it would refuse the
+   * clients that the first thread admits, and the self-tests run only on the first.
+   */
+  readonly fileLimit: number;
 }
 
 /** A client that one loop accepted and another serves. */
@@ -57,7 +63,7 @@ export interface HandedClient {
   readonly from: HostPort;
 }
 
-function allocate(): SharedMemory {
+export function allocateSharedMemory(fileLimit: number): SharedMemory {
   const words = (count: number): Int32Array => new Int32Array(new SharedArrayBuffer(4 * count));
   return {
     counters: words(WAKE_FD + MAX_LOOPS),
@@ -66,6 +72,7 @@ function allocate(): SharedMemory {
     keys: words(KEY_SLOTS),
     seed: randomInt(2 ** 32),
     keySecret: new Uint8Array(randomBytes(KEY_SECRET_BYTES)),
+    fileLimit,
   };
 }
 
@@ -73,10 +80,18 @@ function allocate(): SharedMemory {
 export class SharedState {
   readonly quotas: AddressQuotas;
   readonly cancelKeys: CancelKeyFilter;
+  /** How many clients may be in startup, in addition to the session limit. */
+  readonly maxClientsInStartup: number;
+  /** How many sessions the open file limit allows, with two descriptors for each. */
+  readonly sessionCapacity: number;
 
-  constructor(readonly memory: SharedMemory = allocate()) {
+  constructor(readonly memory: SharedMemory) {
     this.quotas = new AddressQuotas(memory);
     this.cancelKeys = new CancelKeyFilter(memory.keys, memory.keySecret);
+
+    const files = budgetFileDescriptors(memory.fileLimit).router;
+    this.maxClientsInStartup = Math.min(MAX_CLIENTS_IN_STARTUP, Math.floor(files / 3));
+    this.sessionCapacity = Math.max(1, Math.floor((files - this.maxClientsInStartup) / 2));
   }
 
   /** The number of loops that serve clients. */

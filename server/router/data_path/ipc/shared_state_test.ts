@@ -4,19 +4,23 @@
 import { assertEquals, assertGreater, assertNotEquals } from "@std/assert";
 import type { HostPort } from "../../../../base/mod.ts";
 import { MAX_ADDRESS_CANCELS_PER_S, MAX_UNKNOWN_CANCELS_PER_S } from "./address_quotas.ts";
-import { SharedState } from "./shared_state.ts";
+import { allocateSharedMemory, SharedState } from "./shared_state.ts";
 
 const FROM: HostPort = { host: "10.0.0.9", port: 4321 };
 /** How many clients fit into a loop's handover queue. */
 const QUEUE_CAPACITY = 64;
 const CANCEL_KEY = { pid: 7, key: "00ff" };
 
-function createTwoThreads(shared = new SharedState()): { shared: SharedState; other: SharedState } {
+function createState({ fileLimit = 65_536 } = {}): SharedState {
+  return new SharedState(allocateSharedMemory(fileLimit));
+}
+
+function createTwoThreads(shared = createState()): { shared: SharedState; other: SharedState } {
   return { shared, other: new SharedState(shared.memory) };
 }
 
 function stateWithLoops(count: number): SharedState {
-  const shared = new SharedState();
+  const shared = createState();
   // A loop is added with the file descriptor that wakes it. These numbers are arbitrary.
   for (let wakeFd = 11; wakeFd < 11 + count; wakeFd++) shared.addLoop(wakeFd);
   return shared;
@@ -24,13 +28,21 @@ function stateWithLoops(count: number): SharedState {
 
 /** A state with a fixed secret for hashing cancel keys. */
 function stateWithSecret(byte: number): SharedState {
-  return new SharedState({ ...new SharedState().memory, keySecret: Uint8Array.of(byte) });
+  return new SharedState({ ...createState().memory, keySecret: Uint8Array.of(byte) });
 }
 
 /** Assigns new clients, and returns the loop that each has got. */
 function assignClients(shared: SharedState, count: number): number[] {
   return Array.from({ length: count }, () => shared.assignClient());
 }
+
+Deno.test("a thread derives its limits from the shared open file limit, and not from that of its process", () => {
+  // The router gets 512 of these files: a third for clients in startup, and the rest for sessions, which need two each.
+  const { other } = createTwoThreads(createState({ fileLimit: 1536 }));
+
+  assertEquals(other.maxClientsInStartup, 170);
+  assertEquals(other.sessionCapacity, 171);
+});
 
 Deno.test("assignClient() picks the first of equally busy loops", () => {
   const loops = assignClients(stateWithLoops(3), 7);
@@ -147,14 +159,14 @@ Deno.test("slotOf() gives an address the same slot in all threads", () => {
 });
 
 Deno.test("slotOf() treats each IPv6 /64 as one address", () => {
-  const { quotas } = new SharedState();
+  const { quotas } = createState();
 
   assertEquals(quotas.slotOf("2001:db8::1"), quotas.slotOf("2001:db8:0:0:7:8:9:a"));
   assertNotEquals(quotas.slotOf("2001:db8::1"), quotas.slotOf("2001:db8:0:1::1"));
 });
 
 Deno.test("slotOf() spreads neighboring IPv4 addresses with few collisions", () => {
-  const { quotas } = new SharedState();
+  const { quotas } = createState();
 
   const slots = new Set(Array.from({ length: 200 }, (_, index) => quotas.slotOf(`10.0.0.${index}`)));
 
@@ -173,13 +185,13 @@ function claimThreeLogins(shared: SharedState, { slot }: { slot: number }): bool
 
 /** A state in which the slots 1 to 3 have used up the logins. */
 function stateWithoutFreeLogins(): SharedState {
-  const shared = new SharedState();
+  const shared = createState();
   for (const slot of [1, 2, 3, 4]) claimThreeLogins(shared, { slot });
   return shared;
 }
 
 Deno.test("claim() grants an address at most half of the remaining capacity, rounded up", () => {
-  const shared = new SharedState();
+  const shared = createState();
 
   assertEquals(claimThreeLogins(shared, { slot: 1 }), [true, true, false]); // 4 are free.
   assertEquals(claimThreeLogins(shared, { slot: 2 }), [true, false, false]); // 2 are free.
@@ -209,13 +221,13 @@ function floodWithCancels({ quotas }: SharedState, { slot, nowMs }: { slot: numb
 }
 
 Deno.test("claimCancel() limits the cancel requests of one address", () => {
-  const granted = floodWithCancels(new SharedState(), { slot: 1, nowMs: 5000 });
+  const granted = floodWithCancels(createState(), { slot: 1, nowMs: 5000 });
 
   assertEquals(granted, MAX_ADDRESS_CANCELS_PER_S);
 });
 
 Deno.test("claimCancel() limits the cancel requests of all addresses within a second", () => {
-  const shared = new SharedState();
+  const shared = createState();
 
   // Six addresses may send more than the total allows. Both times are in the same second of the clock.
   let granted = floodWithCancels(shared, { slot: 1, nowMs: 5000 });
@@ -225,7 +237,7 @@ Deno.test("claimCancel() limits the cancel requests of all addresses within a se
 });
 
 Deno.test("claimCancel() resets both limits in the next second", () => {
-  const shared = new SharedState();
+  const shared = createState();
   for (const slot of [1, 2, 3, 4, 5, 6]) floodWithCancels(shared, { slot, nowMs: 5999 });
 
   const granted = floodWithCancels(shared, { slot: 1, nowMs: 6000 });
@@ -234,7 +246,7 @@ Deno.test("claimCancel() resets both limits in the next second", () => {
 });
 
 Deno.test("each router has its own secret for hashing cancel keys", () => {
-  assertNotEquals(new SharedState().memory.keySecret, new SharedState().memory.keySecret);
+  assertNotEquals(createState().memory.keySecret, createState().memory.keySecret);
 });
 
 Deno.test("the hash of a cancel key depends on the secret", () => {

@@ -5,7 +5,6 @@
  * @module
  */
 import { Buffer } from "node:buffer";
-import { budgetFileDescriptors, openFileLimit } from "../../../../base/mod.ts";
 import { WOULD_BLOCK } from "../io/libc.ts";
 import { CONNECTION_LOST, POLL_EVENT } from "../io/sockets.ts";
 import type { HandedClient } from "../ipc/shared_state.ts";
@@ -21,11 +20,6 @@ import { dropClient, refuseClient } from "./refusals.ts";
 import { onRelayEvents } from "./relay.ts";
 import { answerEncryptionRequest, forwardStartup } from "./server_startup.ts";
 
-/** How many clients may be in startup, in addition to the session limit. */
-export const MAX_CLIENTS_IN_STARTUP: number = Math.min(
-  1000,
-  Math.floor(budgetFileDescriptors(openFileLimit()).router / 3),
-);
 const ENCRYPTION_REQUEST_BYTES = 8;
 /** One for GSS and one for TLS. Each may cost a connection to a server, and restart `startup_timeout`. */
 const MAX_ENCRYPTION_REQUESTS = 2;
@@ -37,7 +31,7 @@ export function startSession(loop: Loop, client: HandedClient): void {
   const { settings, shared, counters } = loop;
   const slot = shared.quotas.slotOf(client.from.host);
   // Allow a burst from one address, but leave capacity for other addresses.
-  if (!shared.quotas.claim("opening", slot, settings.maxConnections + MAX_CLIENTS_IN_STARTUP)) {
+  if (!shared.quotas.claim("opening", slot, settings.maxConnections + shared.maxClientsInStartup)) {
     counters.refused.logins_full += 1;
     shared.releaseClient(loop.index);
     loop.libc.call.close(client.fd);

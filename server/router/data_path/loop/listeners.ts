@@ -6,7 +6,7 @@
  */
 import { type HostPort, messageOf, present } from "../../../../base/mod.ts";
 import { POLL_EVENT, type Socket } from "../io/sockets.ts";
-import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
+import { startSession } from "./client_startup.ts";
 import { type HandedClient, PORT_KINDS, type PortKind } from "../ipc/shared_state.ts";
 import type { Loop } from "../state/session.ts";
 import { admitSelfTest } from "./self_test_client.ts";
@@ -119,7 +119,7 @@ export class Listeners {
     const { loop } = this;
     const { shared, settings, libc } = loop;
     const clients = shared.totalClients();
-    if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
+    if (clients >= settings.maxConnections + shared.maxClientsInStartup) {
       loop.counters.refused.too_many += 1;
       libc.call.close(client.fd);
       return;

@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { budgetFileDescriptors, messageOf, openFileLimit } from "../../../../base/mod.ts";
+import { messageOf } from "../../../../base/mod.ts";
 import { HbaCheck } from "../hba_check.ts";
 import type { RouterCertificates } from "../io/openssl.ts";
 import type { RouterSettings } from "../ipc/messages.ts";
@@ -13,16 +13,13 @@ import { differsIn } from "../state/loop_routes.ts";
 import type { Loop } from "../state/session.ts";
 import { tcpTimeoutMs } from "../timeouts.ts";
 import { dropOldCancels } from "./cancels.ts";
-import { MAX_CLIENTS_IN_STARTUP } from "./client_startup.ts";
 import { retryWaitingSessions } from "./connecting.ts";
 import { followPlannedStop } from "./planned_stop.ts";
 import { terminateOldSessions } from "./rerouting.ts";
 
 /** Applies settings. `max_connections` is capped by the open file limit, and the number of threads never changes. */
 export function applySettings(loop: Loop, settings: Pick<RouterSettings, "maxConnections">): void {
-  // Two descriptors for each session, and a reserve for clients in startup.
-  const limit = openFileLimit();
-  const capacity = Math.max(1, Math.floor((budgetFileDescriptors(limit).router - MAX_CLIENTS_IN_STARTUP) / 2));
+  const capacity = loop.shared.sessionCapacity;
   const previous = loop.settings;
   loop.settings = {
     ...loop.settings,
@@ -36,7 +33,7 @@ export function applySettings(loop: Loop, settings: Pick<RouterSettings, "maxCon
   if (!isNewlyCapped || loop.index !== 0) return;
   loop.main.log("info", "router_connections_limited", "Router connections are limited by the open file limit", {
     max_connections: capacity,
-    max_open_files: limit,
+    max_open_files: loop.shared.memory.fileLimit,
     hint: "Raise LimitNOFILE or ulimit -n, or lower max_connections in [router].",
   });
 }

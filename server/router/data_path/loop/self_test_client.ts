@@ -38,7 +38,7 @@ import type { RunningSelfTest } from "../state/loop_state.ts";
 import type { Loop, Session } from "../state/session.ts";
 import { SELF_TEST_TIMEOUT_MS } from "../timeouts.ts";
 import { encodeLocalProxyHeader } from "../wire/proxy_header.ts";
-import { MAX_CLIENTS_IN_STARTUP, openSession } from "./client_startup.ts";
+import { openSession } from "./client_startup.ts";
 import { refusalOf, TOO_MANY_CONNECTIONS, whyWaitEnds } from "./refusals.ts";
 import { serverConnectionOf } from "./script_io.ts";
 
@@ -88,7 +88,7 @@ export function admitSelfTest(loop: Loop, client: HandedClient): boolean {
 
 /** Returns the limit at which a client would be refused now, if its address has this quota slot. */
 function findLimit({ shared, settings, table, waiting, nowMs }: Loop, slot: number): RunningSelfTest<Session>["limit"] {
-  const maxClients = settings.maxConnections + MAX_CLIENTS_IN_STARTUP;
+  const maxClients = settings.maxConnections + shared.maxClientsInStartup;
   if (shared.sessions() >= settings.maxConnections || shared.totalClients() >= maxClients) return "too_many";
   if (!shared.quotas.canClaim("opening", slot, maxClients)) return "logins_full";
   if (shared.quotas.canClaim("logins", slot, table.maxLogins)) return null;
