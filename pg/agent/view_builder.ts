@@ -19,6 +19,7 @@ import {
   type ElapsedView,
   type HealthView,
   isStuck,
+  isWaitMutual,
   type LocalView,
   type PeersView,
   primaryFailureOf,
@@ -46,6 +47,7 @@ export class ViewBuilder {
     progress: new Stopwatch(),
     lost: new Stopwatch(),
     stuck: new Stopwatch(),
+    mutualWait: new Stopwatch(),
   };
 
   constructor(private readonly components: Components) {}
@@ -156,15 +158,17 @@ export class ViewBuilder {
       // Placeholders, which `#withFailureDurations()` replaces.
       lostMs: 0,
       stuckMs: 0,
+      mutualWaitMs: 0,
     };
   }
 
-  /** Fills in the two durations whose conditions depend on the rest of the view. */
+  /** Fills in the durations whose conditions depend on the rest of the view. */
   #withFailureDurations(view: LocalView): LocalView {
     const { state, nowMs } = this.components.ctx;
     const lostMs = this.#stopwatches.lost.trueMs(primaryFailureOf(state, view) !== null, nowMs);
     const stuckMs = this.#stopwatches.stuck.trueMs(isStuck(state, view), nowMs);
-    return { ...view, elapsed: { ...view.elapsed, lostMs, stuckMs } };
+    const mutualWaitMs = this.#stopwatches.mutualWait.trueMs(isWaitMutual(state, view), nowMs);
+    return { ...view, elapsed: { ...view.elapsed, lostMs, stuckMs, mutualWaitMs } };
   }
 }
 
@@ -177,6 +181,7 @@ function healthOf({ ctx, observer, rules }: Components, server: ServerView): Hea
     // A read-only disk fails logins with the same SQLSTATE as a revoked privilege.
     agentRefused: server.kind === "primary" && !hasSystemError ? ctx.pg.status.loginRefusal : null,
     loginsRefused: observer.probe.whyUnreachable() ?? rules.whyLoginsFail(),
+    areLoginsBlocked: rules.areLoginsBlocked(),
   };
 }
 
@@ -191,7 +196,14 @@ function peersOf(ctx: Context): PeersView {
     upstreamOldestLsn: upstreamReport?.oldestLsn ?? null,
     areCommitsWaiting: areCommitsWaiting(ctx),
     isCheckpointAwaited: state.members.keys().some((id) => ports.reportOf(id)?.awaitsCheckpoint),
+    isRejoinBlocked: isRejoinBlocked(ctx),
   };
+}
+
+/** Whether a node reports a blocked rejoin. Not during another's rewind, which could not survive losing its session. */
+function isRejoinBlocked({ ports, state }: Context): boolean {
+  const reports = Array.from(state.members.keys(), (id) => ports.reportOf(id));
+  return reports.some((report) => report?.isRejoinBlocked) && !reports.some((report) => report?.state === "rewinding");
 }
 
 /** Whether too few other synchronous standbys stream for commits to complete, and this member could help. */

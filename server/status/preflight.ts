@@ -112,13 +112,13 @@ export function whyIrreplaceable(state: ClusterState, id: MemberId, report: Agen
 }
 
 /**
- * Whether a newly promoted primary has too few streaming standbys to open. It opens only after they have confirmed a
- * test commit. The replacement may be the standby that it needs, so the two must not wait for each other (R21).
+ * Whether a promoted primary has too few streaming standbys to open, or to open again. It does so only after they have
+ * confirmed a test commit. The replacement may be the standby that it needs, so the two must not wait for each other (R21).
  */
 function awaitsStandby(state: ClusterState, report: AgentReport | null): boolean {
   const { phase } = state;
-  // In phase "granted", the next primary has been chosen but is not open yet.
-  if (phase.kind !== "granted") return false;
+  // In phase "granted", the primary has not opened yet. In phase "open", it may have closed itself.
+  if (phase.kind !== "granted" && phase.kind !== "open") return false;
   // The report must show that this very promotion has succeeded.
   if (report?.primary?.epoch !== phase.epoch || report.failure) return false;
 

@@ -54,6 +54,12 @@ const SAFE_REPLACEMENTS: readonly Replacement[] = [
     node: 3,
     primary: primaryReport({ ...JUST_PROMOTED, standbys: [] }),
   },
+  {
+    name: "a standby that a primary is waiting for after it has closed itself",
+    state: openState(),
+    node: 3,
+    primary: primaryReport({ open: false, standbys: [] }),
+  },
 ];
 
 for (const { name, state, node, primary } of SAFE_REPLACEMENTS) {

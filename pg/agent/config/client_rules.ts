@@ -151,17 +151,28 @@ export class ClientRules {
     return mayStillBeClosed ? this.fault : null;
   }
 
+  /** Whether a new client would find no free connection slot, or get no response. */
+  areLoginsBlocked(): boolean {
+    return this.#areLoginsUnknown() || this.#isFull();
+  }
+
+  #areLoginsUnknown(): boolean {
+    const { isAnswering, nowMs } = this.ctx;
+    const isUnanswered = this.#isOpen() && (!isAnswering || this.files.loginCheck.status.isUnanswered);
+    return this.#unanswered.trueMs(isUnanswered, nowMs) >= MAX_UNANSWERED_MS;
+  }
+
+  #isFull(): boolean {
+    return this.files.loginCheck.status.result.kind === "full";
+  }
+
   /** The state of the rules and of logins, for the node's report. */
   report(): ReportPart {
-    const { isAnswering, nowMs } = this.ctx;
-    const login = this.files.loginCheck.status;
-    const isUnanswered = this.#isOpen() && (!isAnswering || login.isUnanswered);
-
     const report: ReportPart = {};
-    if (this.#unanswered.trueMs(isUnanswered, nowMs) >= MAX_UNANSWERED_MS) report.areLoginsUnknown = true;
+    if (this.#areLoginsUnknown()) report.areLoginsUnknown = true;
     if (this.#applied) report.hbaVersion = this.#applied.version;
     if (this.#validation.kind === "refused") report.hbaRefusedVersion = this.#validation.version;
-    if (login.result.kind === "full") report.isFull = true;
+    if (this.#isFull()) report.isFull = true;
     return report;
   }
 }

@@ -5,7 +5,7 @@
  * @module
  */
 import { messageOf } from "../../../base/mod.ts";
-import { hasCode, type LoginCheck } from "../../instance/mod.ts";
+import { hasCode, type LoginCheck, sqlStateOf, TOO_MANY_CONNECTIONS } from "../../instance/mod.ts";
 import { type Context, SHORT_QUERY } from "../core/context.ts";
 import type { RoleNameCache } from "./role_names.ts";
 
@@ -110,6 +110,8 @@ export class LoginChecker {
     try {
       this.#password = await logins.resetLoginCheckRole();
     } catch (error) {
+      // Superusers among the clients may have taken the reserved slots too.
+      if (sqlStateOf(error) === TOO_MANY_CONNECTIONS) return { kind: "full" };
       // If the role cannot be reset, the refusal stands. Without a first attempt, the check has no result.
       if (first) return first;
       throw error;

@@ -56,11 +56,13 @@ export class Jobs {
   view(): RejoinView {
     const { options, state } = this.ctx;
     const { mayHaveOldData, rewindFailed } = this.rejoin.state;
+    const failed = failedJobsIn(this.rejoin.state, newestEpoch(state));
     return {
       reinit: this.#reinitRequest(),
       canRewind: options.canRewind,
       rewindFailed,
-      jobFailure: failedJobsIn(this.rejoin.state, newestEpoch(state)).error ?? null,
+      jobFailure: failed.error ?? null,
+      couldNotStart: failed.couldNotStart ?? false,
       stall: this.#stall(),
       mayHaveOldData,
     };

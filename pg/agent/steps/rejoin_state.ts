@@ -61,6 +61,8 @@ interface FailedJobs {
   readonly retryAtMs: number;
   /** The message of the last failure. */
   readonly error?: string;
+  /** Whether the last one had copied nothing. */
+  readonly couldNotStart?: boolean;
 }
 
 /** What is running, what an operator has requested, and what has failed. */
@@ -211,7 +213,8 @@ function countFailure(state: RejoinState, { job, progress }: Running, error: str
   const clones = job.kind === "clone" ? before.clones + 1 : before.clones;
   const costly = hasBegunCopying ? before.costly + 1 : before.costly;
   const delayMs = hasBegunCopying ? backoffMs(costly, COSTLY_RETRY) : backoffMs(count, RETRY);
-  return { epoch: job.epoch, count, clones, costly, retryAtMs: nowMs + delayMs, error };
+  const retryAtMs = nowMs + delayMs;
+  return { epoch: job.epoch, count, clones, costly, retryAtMs, error, couldNotStart: !hasBegunCopying };
 }
 
 /** Accounts for one read from the archive. `last` is null for the first. */

@@ -125,7 +125,7 @@ function planBackoff({ takeover }: LocalView): AgentStep | null {
  *
  * 1. Stop a server that this epoch's grant has not promoted (R33).
  * 2. Announce the promotion, and create the standbys' roles and slots.
- * 3. Stay closed while fenced (R28).
+ * 3. Stay closed while fenced (R28), and close if clients keep out a standby that their commits wait for (R21).
  * 4. Apply the newest sync rule, and prove it with a barrier (R18, R20).
  * 5. Announce the opening. Clients are admitted only after that has been committed.
  * 6. Make the checkpoint of a switchover, and exclude the members that leave.
@@ -148,7 +148,7 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   const isTurnOfAccess = view.errors.failedSteps % 2 === 0;
   if (access && isTurnOfAccess && !server.unanswered) return access;
 
-  const fence = planFence(state, view, server);
+  const fence = planFence(state, view, server) ?? planUnblockRejoin(state, view);
   if (fence) return fence;
   const barrier = planBarrier(state, active, rule, view);
   if (barrier) return planRepairAccess(view) ?? planBackoff(view) ?? barrier;
@@ -179,6 +179,23 @@ function planRepairAccess({ takeover, elapsed, deadlines, settings }: LocalView)
 function planFence(state: ClusterState, view: LocalView, server: PrimaryServer): AgentStep | null {
   if (!isFenced(state, view)) return null;
   return view.rendered.hba !== "closed" || server.sessions > 0 ? FENCE : idle("fenced");
+}
+
+/**
+ * Breaks a deadlock between waiting commits and the standby that they wait for (R21). The commits keep their connection
+ * slots and their locks (T3), and the standby cannot rejoin without a session. Closing terminates them, and keeps new
+ * ones out until a barrier has passed.
+ */
+function planUnblockRejoin({ paused }: ClusterState, view: LocalView): AgentStep | null {
+  const { peers, health, rendered, elapsed, deadlines } = view;
+  const areCommitsStalled = elapsed.unacknowledgedMs >= deadlines.failoverMs;
+  // A pause freezes the sync rule, so a clone could not confirm the barrier (R33).
+  if (!peers.isRejoinBlocked || !areCommitsStalled || paused) return null;
+
+  // Logins are checked only on a server that is known to be open. A restarted agent, or a failed close, leaves a doubt.
+  const mayBlockLogins = rendered.hba === "open" ? health.areLoginsBlocked : rendered.hba !== "closed";
+  if (!mayBlockLogins) return null;
+  return { kind: "close", why: "commits wait for a standby that cannot log in to rejoin while clients are connected" };
 }
 
 /**

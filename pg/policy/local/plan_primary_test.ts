@@ -215,6 +215,45 @@ Deno.test("a half-closed primary opens only after a barrier", () => {
   assertEquals(primaryStep({ rendered: HALF_CLOSED, barrier: 1 }), "open");
 });
 
+// R21: commits that wait for a standby may hold the connection slots or the locks that its rewind or clone needs.
+
+/** No commit has been confirmed for `failover_timeout`, no client can log in, and neither can a standby. */
+const DEADLOCKED = { unacknowledgedMs: 5000, areLoginsBlocked: true, isRejoinBlocked: true };
+
+Deno.test("a primary closes if its clients keep out the standby that their commits wait for", () => {
+  assertEquals(primaryStep(DEADLOCKED), "close");
+});
+
+const NOT_DEADLOCKED: Readonly<Record<string, ViewPatch>> = {
+  "no standby needs a session": { isRejoinBlocked: false },
+  "clients can log in": { areLoginsBlocked: false },
+  "a commit was confirmed within failover_timeout": { unacknowledgedMs: 4999 },
+};
+
+for (const [name, difference] of Object.entries(NOT_DEADLOCKED)) {
+  Deno.test(`a primary does not close for a standby's rejoin if ${name}`, () => {
+    assertEquals(primaryStep({ ...DEADLOCKED, ...difference }), "idle");
+  });
+}
+
+Deno.test("a primary does not close for a standby's rejoin during a pause", () => {
+  assertEquals(primaryStep(DEADLOCKED, openState({ paused: true })), "idle");
+});
+
+Deno.test("a restarted agent closes its primary for a standby's rejoin without having checked logins", () => {
+  assertEquals(primaryStep({ ...DEADLOCKED, areLoginsBlocked: false, rendered: { hba: null, rule: 1 } }), "close");
+});
+
+Deno.test("a primary that could not terminate all sessions for a standby's rejoin tries again", () => {
+  assertEquals(primaryStep({ ...DEADLOCKED, areLoginsBlocked: false, rendered: HALF_CLOSED }), "close");
+});
+
+Deno.test("a primary that has closed for a standby's rejoin spares that session, and waits for a barrier", () => {
+  const withRewind = primaryServer({ sessions: 1 });
+
+  assertEquals(primaryStep({ ...DEADLOCKED, rendered: CLOSED, server: withRewind, barrier: NO_RULE }), "barrier");
+});
+
 /** The cluster's first switchover, number 1, is requested. */
 const SWITCHOVER = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 2 });
 

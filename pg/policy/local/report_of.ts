@@ -63,7 +63,20 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
   if (isAdopting(state, view)) report.adopts = true;
   if (step.kind === "keep") report.isKept = true;
   if (step.kind === "await_checkpoint") report.awaitsCheckpoint = true;
+  // A running job may have got its session after all.
+  if (view.elapsed.mutualWaitMs >= view.deadlines.failoverMs && !view.job) report.isRejoinBlocked = true;
   return report;
+}
+
+/**
+ * Whether the primary's commits wait for this node, which in turn waits for something that needs a session there: its
+ * password, a checkpoint, a rewind or a clone (R21).
+ */
+export function isWaitMutual(state: ClusterState, view: LocalView): boolean {
+  const { server, peers, rejoin } = view;
+  const isServing = server.kind === "primary" || (server.kind === "standby" && server.streaming);
+  if (state.phase.kind !== "open" || !peers.areCommitsWaiting || isServing) return false;
+  return peers.isShutOut || rejoin.couldNotStart || nextStep(state, view).kind === "await_checkpoint";
 }
 
 /** The attempt for which this node is sealed, with or without a position; 0 for none (R2, R12). */

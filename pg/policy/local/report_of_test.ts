@@ -21,7 +21,7 @@ import {
 } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { UNGRANTED } from "./local_data.ts";
 import { isSealed } from "./plan_sealing.ts";
-import { reportOf } from "./report_of.ts";
+import { isWaitMutual, reportOf } from "./report_of.ts";
 import type { LocalView } from "./view.ts";
 
 /** A report's `sealed` is the epoch that the node has sealed for, or this. */
@@ -226,4 +226,45 @@ Deno.test("a node reports the error of a failed step", () => {
   const view = testView(2, { failedSteps: 1, stepError: "No space left" });
 
   assertEquals(reportOf(openState(), view).trouble, { kind: "error", text: "No space left" });
+});
+
+// R21: the primary terminates its sessions for a node that its commits wait for, and that cannot rejoin without one.
+
+/** Node 2, whose PostgreSQL is stopped while the primary's commits wait for it. */
+function awaitedView(patch: ViewPatch): LocalView {
+  return testView(2, { server: STOPPED, areCommitsWaiting: true, ...patch });
+}
+
+const AWAITED_FROM_PRIMARY: Readonly<Record<string, ViewPatch>> = {
+  "a clone or rewind that could not start": { couldNotStart: true },
+  "a password that the primary does not accept yet": { isShutOut: true },
+};
+
+for (const [name, patch] of Object.entries(AWAITED_FROM_PRIMARY)) {
+  Deno.test(`${name} is a mutual wait only while commits wait for the node`, () => {
+    assertEquals(isWaitMutual(openState(), awaitedView(patch)), true);
+    assertEquals(isWaitMutual(openState(), awaitedView({ ...patch, areCommitsWaiting: false })), false);
+  });
+
+  Deno.test(`${name} is not a mutual wait on a node that streams or is the primary`, () => {
+    assertEquals(isWaitMutual(openState(), awaitedView({ ...patch, server: standby() })), false);
+    assertEquals(isWaitMutual(openState(), awaitedView({ ...patch, server: primaryServer() })), false);
+  });
+}
+
+Deno.test("a clone that has failed while copying, as for lack of disk space, is not a mutual wait", () => {
+  const view = awaitedView({ jobFailure: "No space left on device", couldNotStart: false });
+
+  assertEquals(isWaitMutual(openState(), view), false);
+});
+
+Deno.test("a node reports its rejoin as blocked after a mutual wait of failover_timeout, here 5 s", () => {
+  assertEquals(reportOf(openState(), testView(2, { mutualWaitMs: 4999 })).isRejoinBlocked, undefined);
+  assertEquals(reportOf(openState(), testView(2, { mutualWaitMs: 5000 })).isRejoinBlocked, true);
+});
+
+Deno.test("a node does not report its rejoin as blocked during another attempt", () => {
+  const view = testView(2, { mutualWaitMs: 5000, job: { kind: "rewind", epoch: 1 } });
+
+  assertEquals(reportOf(openState(), view).isRejoinBlocked, undefined);
 });

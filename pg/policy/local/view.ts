@@ -127,6 +127,8 @@ export interface HealthView {
   readonly agentRefused: string | null;
   /** Why no client can log in although the server is open; null if they can. */
   readonly loginsRefused: string | null;
+  /** Whether all connection slots for clients are taken, or logins keep timing out, as on a locked catalog. */
+  readonly areLoginsBlocked: boolean;
 }
 
 /** The outcome of recent server starts. Produced by `StartHistory`. */
@@ -174,6 +176,8 @@ export interface RejoinView {
   readonly rewindFailed: Epoch;
   /** Why the last job of this epoch failed; null once one has succeeded. */
   readonly jobFailure: string | null;
+  /** Whether that job failed before it had copied anything, as it does if its source admits no session. */
+  readonly couldNotStart: boolean;
   /** How long the running job has made no progress, and whether its source is a standby that no longer streams. */
   readonly stall: { readonly ms: number; readonly isSourceLost: boolean } | null;
   /** Whether data that a clone has replaced may still exist. */
@@ -206,6 +210,8 @@ export interface PeersView {
   readonly areCommitsWaiting: boolean;
   /** Whether a node waits for the primary's checkpoint, in order to rewind. */
   readonly isCheckpointAwaited: boolean;
+  /** Whether commits wait for a node that needs a session on the primary in order to rejoin, and gets none. */
+  readonly isRejoinBlocked: boolean;
 }
 
 /** The errors of the agent's loop. Produced by `Failures`. */
@@ -234,6 +240,8 @@ export interface ElapsedView {
   readonly lostMs: number;
   /** Since this standby became unable to stream without a restart; 0 if it is able to. */
   readonly stuckMs: number;
+  /** Since commits began to wait for this node while it waits for the primary; 0 if that is not so. */
+  readonly mutualWaitMs: number;
 }
 
 /** The state of the local node: the only input of `plan()` besides the replicated state. */

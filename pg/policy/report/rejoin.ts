@@ -13,6 +13,8 @@ export interface RejoinReport {
   readonly needsClone: boolean;
   /** The member must be rewound and waits for the primary's checkpoint (T17); otherwise absent. */
   readonly awaitsCheckpoint?: boolean;
+  /** Set if commits wait for this member, and the primary has not served it for `failover_timeout` (R21). */
+  readonly isRejoinBlocked?: true;
 }
 
 /** The progress of a clone. */

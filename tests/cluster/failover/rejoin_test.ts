@@ -11,20 +11,24 @@
  * @module
  */
 import { assert, assertEquals, assertGreater, assertMatch } from "@std/assert";
-import { pathExists, present, sendSignal } from "../../../base/mod.ts";
+import { pathExists, pause, present, Scope, sendSignal, systemClock } from "../../../base/mod.ts";
 import { type NodeClientResult, until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { testUnderLoad, untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
 import {
   commandLineOf,
+  connectPostgres,
   type PgCluster,
   type PgClusterOptions,
   type PgNode,
   processesNaming,
+  type WireAddress,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
 import {
   CHANGE_TIMEOUT_MS,
   type PgTestScenario,
+  ROWS,
   runScenarios,
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
@@ -147,6 +151,77 @@ testScenarios("in a cluster that keeps little WAL", KEEP_LITTLE_WAL, [
     await cluster.settled();
   }],
 ]);
+
+// Rule R21: commits that wait for a standby keep their connection slots and locks, which its rewind or clone needs.
+
+const FEW_CONNECTIONS = { parameters: { max_connections: "30" } };
+const IMPATIENT_TIMEOUT_MS = 100;
+const DEADLOCK_TIMEOUT_MS = 120_000;
+
+/** Inserts rows like an application that gives up on a slow commit, and tries again on a new connection. */
+async function insertImpatiently(address: WireAddress, signal: AbortSignal): Promise<void> {
+  const insert = async (): Promise<void> => {
+    using session = await connectPostgres({ address });
+    await session.query("insert into attempts default values", IMPATIENT_TIMEOUT_MS);
+  };
+  while (!signal.aborted) await insert().catch(() => pause(systemClock(), IMPATIENT_TIMEOUT_MS, signal));
+}
+
+/** Crashes a node's PostgreSQL so that it cannot start again. Its agent keeps voting. */
+async function crashWithUnreadableData(cluster: PgCluster, node: PgNode): Promise<void> {
+  node.freeze();
+  for (const pid of node.processes()) sendSignal(pid, "SIGKILL");
+  await node.stopped();
+  await Deno.chmod(node.dataDir, 0o000);
+  node.thaw();
+  await untilStatusMessage(cluster, node, /./);
+}
+
+const APPLICATIONS: Readonly<Record<string, (cluster: PgCluster, primary: PgNode) => WireAddress>> = {
+  "an ordinary role": (cluster, primary) => present(cluster.hosts()[cluster.nodes.indexOf(primary)], "its address"),
+  "a superuser": (_cluster, { port }) => ({ host: "127.0.0.1", port }),
+};
+
+for (const [role, addressOf] of Object.entries(APPLICATIONS)) {
+  const name = `a former primary rejoins although the commits of ${role} wait for it in all connection slots`;
+  testUnderLoad(name, FEW_CONNECTIONS, async (scenario) => {
+    const { cluster, ledger, before: { primary: oldPrimary } } = scenario;
+    await oldPrimary.query("create table attempts (); grant insert on attempts to public");
+    await killWithUnreplicatedWal(scenario, 1);
+    const { primary, epoch } = await untilFailedOver(scenario);
+    const standby = present(cluster.nodes.find((node) => node !== primary && node !== oldPrimary), "the standby");
+    await crashWithUnreadableData(cluster, standby);
+    await using application = new Scope();
+    application.spawn((signal) => insertImpatiently(addressOf(cluster, primary), signal));
+    await until(async () => assertMatch((await cluster.view()).service?.text ?? "", /all connection slots/), {
+      what: "the primary is full",
+    });
+
+    oldPrimary.restart();
+
+    await ledger.untilAcknowledged(ROWS, DEADLOCK_TIMEOUT_MS);
+    await Deno.chmod(standby.dataDir, 0o700);
+    assertEquals(await cluster.settled(), { primary, epoch });
+  });
+}
+
+testUnderLoad(
+  "the only standby is cloned although a commit waits for it with a lock that blocks all logins",
+  { size: 2, witness: true, flags: { "cluster-synchronous-mode": "strict" } },
+  async ({ cluster, ledger, before }) => {
+    const standby = await firstStandby(cluster);
+    using session = await before.primary.connect();
+    await session.query("begin; reindex table pg_authid");
+    await killAndWipe(standby);
+    const commit = session.query("commit", DEADLOCK_TIMEOUT_MS).then(() => "acknowledged", () => "unknown");
+
+    standby.restart();
+
+    await ledger.untilAcknowledged(ROWS, DEADLOCK_TIMEOUT_MS);
+    assertEquals(await commit, "unknown");
+    assertEquals(await cluster.settled(), before);
+  },
+);
 
 /** Leaves the primary dead with one row in the table `ledger`, and the only standby running without that row. */
 async function killPrimaryAfterLoneCommit(cluster: PgCluster, primary: PgNode, standby: PgNode): Promise<void> {

@@ -325,6 +325,17 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     seeds: 100,
   },
   {
+    name: "pg_waiting_commits_block_rejoin",
+    wrong: "A primary stays open although its waiting commits keep out the standby that they wait for.",
+    standsFor: "T3, R21",
+    edits: [{
+      file: "pg/policy/local/plan_primary.ts",
+      old: "planFence(state, view, server) ?? planUnblockRejoin(state, view)",
+      new: "planFence(state, view, server)",
+    }],
+    seeds: 1,
+  },
+  {
     name: "pg_unopened_epoch_binds",
     wrong: "The rules of an epoch that never opened bind who takes over, whose copies may be gone.",
     standsFor: "R1, R21",

@@ -15,8 +15,10 @@ import {
   acceptsMemberLogin,
   committedState,
   countSimEvent,
+  isCatalogLocked,
   isFrozen,
   isPortOpen,
+  isServerFull,
   type PgDisk,
   type PgProcess,
   type PgSim,
@@ -62,12 +64,14 @@ function reachSource({ sim, node }: Scheduler, id: number, server?: PgProcess): 
   if (!source || !proc?.hasPostmaster || proc.mode === "starting" || proc !== (server ?? proc)) throw fail("is down");
   if (!isPgLinkUpBothWays(sim.net, node.id, id) || !isPortOpen(sim, source)) throw fail("is not reached");
   if (!acceptsMemberLogin(source, node.id)) throw fail("does not let it in");
-  if (!server && sim.world.nowMs < node.refusedUntilMs) throw fail("has too many connections");
+  const hasNoSlot = sim.world.nowMs < node.refusedUntilMs || isServerFull(source);
+  if (!server && hasNoSlot) throw fail("has too many connections");
+  if (!server && isCatalogLocked(source)) throw fail("has a catalog locked");
   if (source.disk.major !== node.programs) throw fail("has another version");
   return [source, proc];
 }
 
-/** Like {@linkcode reachSource}, for a clone. That comes from the source's agent, and needs no login. */
+/** Like {@linkcode reachSource}, for a clone. That comes from the source's agent, which has a reserved slot. */
 function reachAgent({ sim, node }: Scheduler, name: string, server?: PgProcess): [SimPgNode, PgProcess] {
   const source = sim.nodes.get(Number(/\d+$/.exec(name)?.[0]));
   const proc = source?.proc;
@@ -76,6 +80,7 @@ function reachAgent({ sim, node }: Scheduler, name: string, server?: PgProcess):
     throw fail("is down");
   }
   if (!isPgLinkUpBothWays(sim.net, node.id, source.id) || isFrozen(sim, source)) throw fail("is not reached");
+  if (!server && isCatalogLocked(source)) throw fail("has a catalog locked");
   if (source.disk.major !== node.programs) throw fail("has another version");
   return [source, proc];
 }

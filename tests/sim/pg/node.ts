@@ -426,6 +426,14 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
   };
 }
 
+/** How many connection slots a server has for clients. */
+const CLIENT_SLOTS = 20;
+
+/** Whether commits that wait for standbys have taken all slots for clients. They outlast their clients (T3). */
+export function isServerFull({ proc }: SimPgNode): boolean {
+  return proc !== null && proc.waiters.length >= CLIENT_SLOTS;
+}
+
 /** Whether a transaction in the replayed WAL has a catalog locked, so that every query and login waits (R37). */
 export function isCatalogLocked({ proc, disk }: SimPgNode): boolean {
   if (!proc) return false;

@@ -20,6 +20,7 @@ import {
   isCatalogLocked,
   isInState,
   isPostmasterAwake,
+  isServerFull,
   type PgProcess,
   type PgSim,
   type SimPgNode,
@@ -146,7 +147,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     logins: {
       resetLoginCheckRole: answering(""),
       listForIdent: answering([]),
-      checkLogin: answering({ kind: "ok" }),
+      checkLogin: () => server.ask(() => ({ kind: isServerFull(node) ? "full" : "ok" })),
       setReplicationRoles: (wanted) =>
         server.run((proc) => {
           if (proc.mode === "primary") {
@@ -544,7 +545,8 @@ function requireIds(sim: PgSim): void {
 }
 
 function endSessions(proc: PgProcess): void {
-  for (const session of [...proc.sessions]) endSimSession(proc, session);
+  // A commit still waits after its client has left (T3).
+  for (const session of [...proc.sessions, ...proc.waiters.map(({ session }) => session)]) endSimSession(proc, session);
   proc.isReplayBlocked = false;
 }
 

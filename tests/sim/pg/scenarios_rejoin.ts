@@ -1,6 +1,7 @@
 import { present } from "../../../base/mod.ts";
 import { damageWal, isFullyReplicated, reinitOf } from "./faults.ts";
-import { committedState, type SimPgNode } from "./node.ts";
+import { lockCatalog } from "./locks.ts";
+import { committedState, isServerFull, type SimPgNode } from "./node.ts";
 import { type ScenarioCluster, type SimScenario, THREE } from "./scenario_cluster.ts";
 import { killServer } from "./server.ts";
 import { writeProbe } from "./commit.ts";
@@ -26,6 +27,24 @@ async function expectRejoinWithoutClone(cluster: ScenarioCluster, node: SimPgNod
   const { incarnation } = node.saved;
   await cluster.until("it streams again", () => isFullyReplicated(cluster.sim), 40_000);
   cluster.expect(node.saved.incarnation === incarnation, "It was cloned");
+}
+
+/** Leaves the primary without a standby: the former primary is down and diverged, and the other node cannot start. */
+async function loseBothStandbys(cluster: ScenarioCluster): Promise<SimPgNode> {
+  const old = await divergePrimary(cluster);
+  const standby = present(cluster.standbys().find((node) => node !== old), "a standby");
+  standby.startsFailUntilMs = cluster.sim.world.nowMs + 120_000;
+  killServer(cluster.sim, standby);
+  // Its last confirmations are still on their way.
+  await cluster.wait(1000);
+  return old;
+}
+
+async function expectWritesInSameEpoch(cluster: ScenarioCluster): Promise<void> {
+  const epoch = cluster.openEpoch();
+  const acknowledged = cluster.acknowledged();
+  await cluster.until("a commit is acknowledged", () => cluster.acknowledged() > acknowledged, 60_000);
+  cluster.expect(cluster.openEpoch() === epoch, "The primary was restarted or replaced");
 }
 
 export const REJOIN_SCENARIOS: readonly SimScenario[] = [
@@ -57,6 +76,36 @@ export const REJOIN_SCENARIOS: readonly SimScenario[] = [
       cluster.expect(cluster.openEpoch() === 0, "The primary has opened without a standby");
       cluster.propose(reinitOf(sim, standby));
       await cluster.until("the primary opens", () => cluster.openEpoch() > 0);
+    },
+  },
+  {
+    name: "R21: a primary frees the connection slots of waiting commits for the rewind that they wait for",
+    shape: THREE,
+    play: async (cluster) => {
+      const old = await loseBothStandbys(cluster);
+      await cluster.until("the primary is full", () => isServerFull(cluster.primary()), 30_000);
+      cluster.revive(old);
+      await expectWritesInSameEpoch(cluster);
+    },
+  },
+  {
+    name: "R21: a primary releases a catalog lock for the rewind that its commits wait for",
+    shape: THREE,
+    play: async (cluster) => {
+      const old = await loseBothStandbys(cluster);
+      lockCatalog(cluster.sim, cluster.primary(), 120_000);
+      cluster.revive(old);
+      await expectWritesInSameEpoch(cluster);
+    },
+  },
+  {
+    name: "R21: a full primary stays open while no rebuild needs it",
+    shape: THREE,
+    play: async (cluster) => {
+      await loseBothStandbys(cluster);
+      await cluster.until("the primary is full", () => isServerFull(cluster.primary()), 30_000);
+      await cluster.wait(30_000);
+      cluster.expect(cluster.primary().proc?.hbaOpen === true, "The primary has closed");
     },
   },
   {
