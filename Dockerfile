@@ -6,7 +6,7 @@ ARG BASE=debian:13-slim
 FROM ${BASE} AS deno
 ENV NODE_EXTRA_CA_CERTS=/etc/ssl/certs/ca-certificates.crt DENO_TLS_CA_STORE=system
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates npm
-RUN npm install --global deno@2.9.10
+RUN npm install --global deno@2.9.11
 
 FROM deno AS program
 WORKDIR /src

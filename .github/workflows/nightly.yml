@@ -36,7 +36,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/install --gate
-      - run: npx -y deno@2.9.10 task ${{ matrix.jobs }} --again --minutes 340
+      - run: npx -y deno@2.9.11 task ${{ matrix.jobs }} --again --minutes 340
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         if: always()
         with:
@@ -54,7 +54,7 @@ jobs:
           persist-credentials: false
       - uses: denoland/setup-deno@667a34cdef165d8d2b2e98dde39547c9daac7282 # v2.0.4
         with:
-          deno-version: 2.9.10
+          deno-version: 2.9.11
       - run: deno task sim --minutes 60
 
   # Nodes change between the last release and this commit, under faults.
@@ -74,4 +74,4 @@ jobs:
       - run: |
           [ -d /opt/last ] || exit 0
           .ci/install
-          npx -y deno@2.9.10 run -A tests/cluster/chaos/main.ts --minutes 30 --other /opt/last/usr/bin/pgraft
+          npx -y deno@2.9.11 run -A tests/cluster/chaos/main.ts --minutes 30 --other /opt/last/usr/bin/pgraft

@@ -20,7 +20,7 @@ jobs:
         with:
           persist-credentials: false
       # Pages serves a site below its repository's name. With a domain of its own, set the variable SITE_BASE to /.
-      - run: npx -y deno@2.9.10 task docs site "$BASE"
+      - run: npx -y deno@2.9.11 task docs site "$BASE"
         env:
           BASE: ${{ vars.SITE_BASE || github.event.repository.name }}
       - uses: actions/upload-pages-artifact@7b1f4a764d45c48632c6b24a0339c27f5614fb0b # v4.0.0
