@@ -223,6 +223,14 @@ Deno.test("a stalled primary drops a standby whose process has exited", () => {
   assertEquals(proposedRule(twoNodes(), { primary: stalled, nodes: { 2: JUST_EXITED } }), NO_STANDBY_REQUIRED);
 });
 
+// R37: the lock that blocks the primary's queries may belong to a commit that waits for this standby.
+Deno.test("a streaming standby joins the rule of an unresponsive primary, unless that commits alone", () => {
+  const primary = { ...streamingTo(), isUnresponsive: true } as const;
+
+  assertEquals(proposedRule(twoNodes({ rules: [rule([], 1)] }), { primary }), oneOf(NODE_2));
+  assertEquals(proposedRule(twoNodes({ rules: [rule([], 0)] }), { primary }), null);
+});
+
 Deno.test("a primary that commits alone requires its standby again only once that has caught up", () => {
   const alone = twoNodes({ rules: [rule([], 0)] });
 

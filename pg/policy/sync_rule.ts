@@ -126,6 +126,15 @@ function isCaughtUp(primary: PrimaryReport, dataDir: DataDirId): boolean {
   return streams.some(({ flushLsn }) => primary.flushLsn - flushLsn <= CAUGHT_UP_BYTES);
 }
 
+/**
+ * Whether a standby may join the rule. A primary that answers no query cannot report lag, so the standby's own report
+ * must then suffice: the lock that blocks the queries may belong to a commit that waits for it (R37).
+ */
+function mayJoinRule(dataDir: DataDirId, primary: PrimaryReport, { observations }: PolicyInput): boolean {
+  if (!primary.isUnresponsive) return isCaughtUp(primary, dataDir);
+  return observations.get(dataDir.id)?.report?.following?.streaming === true;
+}
+
 /** A sync rule, with an explanation if it is weaker than the membership calls for. */
 interface RuleChoice {
   readonly wanted: ProposedRule;
@@ -145,9 +154,11 @@ function chooseRule(
   if (sides) return { wanted: wantedZoneRule(state, sides, rule, primary, input) };
 
   const others = countedMembers(state).filter(({ id }) => id !== primaryId(state));
-  // The current standbys stay, and those that have caught up join them.
+  // The current standbys stay, and others join them. A primary that commits alone must not start to wait for a laggard.
+  const mayJoin = (dataDir: DataDirId): boolean =>
+    rule.required === 0 ? isCaughtUp(primary, dataDir) : mayJoinRule(dataDir, primary, input);
   const standbys = retainedDataDirs(state, others, input).filter((dataDir) =>
-    hasDataDir(rule.standbys, dataDir) || isCaughtUp(primary, dataDir)
+    hasDataDir(rule.standbys, dataDir) || mayJoin(dataDir)
   );
   const [other] = others;
   const isPair = other !== undefined && others.length === 1;
@@ -180,10 +191,7 @@ function wantedZoneRule(
     // A current standby stays until it is lost, while a new one must show that it works.
     if (hasDataDir(rule.standbys, dataDir)) return !isLost(dataDir, primary, input);
     if (isAgentUnreachable(dataDir.id, input, input.settings.staleMs)) return false;
-    // A primary that answers no query cannot report lag, so the standby's own report must suffice.
-    return primary.isUnresponsive
-      ? input.observations.get(dataDir.id)?.report?.following?.streaming === true
-      : isCaughtUp(primary, dataDir);
+    return mayJoinRule(dataDir, primary, input);
   };
 
   // The first rule of a new database names nobody, because the others still clone.

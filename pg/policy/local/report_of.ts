@@ -70,13 +70,17 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
 
 /**
  * Whether the primary's commits wait for this node, which in turn waits for something that needs a session there: its
- * password, a checkpoint, a rewind or a clone (R21).
+ * password, a checkpoint, a rewind, a clone or its stream (R21).
  */
 export function isWaitMutual(state: ClusterState, view: LocalView): boolean {
   const { server, peers, rejoin } = view;
   const isServing = server.kind === "primary" || (server.kind === "standby" && server.streaming);
   if (state.phase.kind !== "open" || !peers.areCommitsWaiting || isServing) return false;
-  return peers.isShutOut || rejoin.couldNotStart || nextStep(state, view).kind === "await_checkpoint";
+  if (peers.isShutOut || rejoin.couldNotStart) return true;
+
+  const step = nextStep(state, view);
+  const unreachedMs = followReport(view, step)?.unreachedMs ?? 0;
+  return step.kind === "await_checkpoint" || unreachedMs > 0;
 }
 
 /** The attempt for which this node is sealed, with or without a position; 0 for none (R2, R12). */

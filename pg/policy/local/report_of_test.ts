@@ -252,6 +252,14 @@ for (const [name, patch] of Object.entries(AWAITED_FROM_PRIMARY)) {
   });
 }
 
+Deno.test("a standby's wait for its stream is mutual once an attempt to connect has failed", () => {
+  const afterMs = (unreachedMs: number): LocalView =>
+    awaitedView({ server: standby({ streaming: false, unreachedMs }) });
+
+  assertEquals(isWaitMutual(openState(), afterMs(0)), false);
+  assertEquals(isWaitMutual(openState(), afterMs(1)), true);
+});
+
 Deno.test("a clone that has failed while copying, as for lack of disk space, is not a mutual wait", () => {
   const view = awaitedView({ jobFailure: "No space left on device", couldNotStart: false });
 

@@ -11,7 +11,7 @@
  * @module
  */
 import { assert, assertEquals, assertGreater, assertMatch } from "@std/assert";
-import { pathExists, pause, present, Scope, sendSignal, systemClock } from "../../../base/mod.ts";
+import { endOf, pathExists, pause, present, Scope, sendSignal, systemClock } from "../../../base/mod.ts";
 import { type NodeClientResult, until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { testUnderLoad, untilStatusMessage } from "../../kits/postgres/fault_test_kit.ts";
@@ -205,23 +205,31 @@ for (const [role, addressOf] of Object.entries(APPLICATIONS)) {
   });
 }
 
-testUnderLoad(
-  "the only standby is cloned although a commit waits for it with a lock that blocks all logins",
-  { size: 2, witness: true, flags: { "cluster-synchronous-mode": "strict" } },
-  async ({ cluster, ledger, before }) => {
+const STRICT_PAIR = { size: 2, witness: true, flags: { "cluster-synchronous-mode": "strict" } };
+
+const CATALOG_LOCKS: Readonly<Record<string, string>> = {
+  // The clone succeeds, but the primary cannot say whether it has caught up.
+  "the agent's queries": "reindex table pg_authid",
+  "the clone's login": "create table locked (); lock table pg_authid",
+};
+
+for (const [blocked, statement] of Object.entries(CATALOG_LOCKS)) {
+  const name = `a wiped standby rejoins although a commit waits for it with a lock that blocks ${blocked}`;
+  testUnderLoad(name, STRICT_PAIR, async ({ cluster, ledger, before }) => {
     const standby = await firstStandby(cluster);
     using session = await before.primary.connect();
-    await session.query("begin; reindex table pg_authid");
+    await session.query(`begin; ${statement}`);
     await killAndWipe(standby);
-    const commit = session.query("commit", DEADLOCK_TIMEOUT_MS).then(() => "acknowledged", () => "unknown");
+    // It is either confirmed or terminated.
+    const commit = endOf(session.query("commit", DEADLOCK_TIMEOUT_MS));
 
     standby.restart();
 
     await ledger.untilAcknowledged(ROWS, DEADLOCK_TIMEOUT_MS);
-    assertEquals(await commit, "unknown");
+    await commit;
     assertEquals(await cluster.settled(), before);
-  },
-);
+  });
+}
 
 /** Leaves the primary dead with one row in the table `ledger`, and the only standby running without that row. */
 async function killPrimaryAfterLoneCommit(cluster: PgCluster, primary: PgNode, standby: PgNode): Promise<void> {

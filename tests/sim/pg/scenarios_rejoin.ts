@@ -1,6 +1,6 @@
 import { present } from "../../../base/mod.ts";
-import { damageWal, isFullyReplicated, reinitOf } from "./faults.ts";
-import { lockCatalog } from "./locks.ts";
+import { damageWal, isFullyReplicated, loseDirectory, reinitOf } from "./faults.ts";
+import { lockCatalog, unlockCatalog } from "./locks.ts";
 import { committedState, isServerFull, type SimPgNode } from "./node.ts";
 import { type ScenarioCluster, type SimScenario, THREE } from "./scenario_cluster.ts";
 import { killServer } from "./server.ts";
@@ -38,6 +38,19 @@ async function loseBothStandbys(cluster: ScenarioCluster): Promise<SimPgNode> {
   // Its last confirmations are still on their way.
   await cluster.wait(1000);
   return old;
+}
+
+/** Leaves the primary without a standby: one cannot start, and the other, which is returned, needs a slow clone. */
+async function cloneLastStandby(cluster: ScenarioCluster): Promise<SimPgNode> {
+  const { sim } = cluster;
+  const wiped = present(cluster.standbys()[0], "a standby");
+  const failed = present(cluster.standbys()[1], "another standby");
+  failed.startsFailUntilMs = sim.world.nowMs + 120_000;
+  killServer(sim, failed);
+  wiped.slowCopy = { ms: 3000, isStalled: false };
+  loseDirectory(sim, wiped);
+  await cluster.wait(1000);
+  return wiped;
 }
 
 async function expectWritesInSameEpoch(cluster: ScenarioCluster): Promise<void> {
@@ -96,6 +109,28 @@ export const REJOIN_SCENARIOS: readonly SimScenario[] = [
       lockCatalog(cluster.sim, cluster.primary(), 120_000);
       cluster.revive(old);
       await expectWritesInSameEpoch(cluster);
+    },
+  },
+  {
+    name: "R21: a primary releases a catalog lock for the stream that its commits wait for",
+    shape: THREE,
+    play: async (cluster) => {
+      const cloning = await cloneLastStandby(cluster);
+      await cluster.until("its clone has begun", () => cloning.slowCopy === null, 20_000);
+      lockCatalog(cluster.sim, cluster.primary(), 120_000);
+      await expectWritesInSameEpoch(cluster);
+    },
+  },
+  {
+    name: "R37: a cloned standby joins the sync rule of a primary whose catalog is locked",
+    shape: THREE,
+    play: async (cluster) => {
+      const cloning = await cloneLastStandby(cluster);
+      await cluster.until("it streams", () => Boolean(cloning.proc?.receiver), 20_000);
+      lockCatalog(cluster.sim, cluster.primary(), 120_000);
+      await expectWritesInSameEpoch(cluster);
+      // The commit that held the lock has been confirmed too.
+      unlockCatalog(cluster.sim, cluster.primary());
     },
   },
   {
