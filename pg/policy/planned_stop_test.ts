@@ -29,12 +29,15 @@ const PRIMARY_LSN = 1_000_000;
 /** Whether the switchover begins after `waitedMs`, if node 3 reports `target` and everything else is ready. */
 function begins({ target = {}, waitedMs = 0 }: { target?: Partial<AgentReport>; waitedMs?: number }): boolean {
   const ready = { readyForSwitchover: 1, replayLsn: PRIMARY_LSN, router: HELD };
-  const input = policyInput({
-    1: alive(primaryReport({ switchover: 1 }, ready)),
-    // Node 2 is down, so its router's last report must not delay the switchover.
-    2: unheard("gone", 5, report(2, { router: { ...HELD, stage: "waiting" } })),
-    3: alive(report(3, { ...ready, ...target })),
-  }, { phaseMs: waitedMs });
+  const input = policyInput(
+    {
+      1: alive(primaryReport({ switchover: 1 }, ready)),
+      // Node 2 is down, so its router's last report must not delay the switchover.
+      2: unheard("gone", 5, report(2, { router: { ...HELD, stage: "waiting" } })),
+      3: alive(report(3, { ...ready, ...target })),
+    },
+    { phaseMs: waitedMs },
+  );
   return decide(SWITCHOVER, input).command?.type === "attempt";
 }
 

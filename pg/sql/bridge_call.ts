@@ -44,10 +44,10 @@ const DBLINK = [
 
 /** Declares the dblink functions as private functions. If the library is missing, the error names its package. */
 export function dblinkSql(create: Create): string {
-  const statements = DBLINK.map(({ name, takes, returns }) =>
-    `  ${create} FUNCTION pgraft._${name}(${takes}) RETURNS ${returns}
-    AS '$libdir/dblink', '${name}' LANGUAGE c VOLATILE;`
-  );
+  const statements = DBLINK.map((
+    { name, takes, returns },
+  ) => `  ${create} FUNCTION pgraft._${name}(${takes}) RETURNS ${returns}
+    AS '$libdir/dblink', '${name}' LANGUAGE c VOLATILE;`);
   return `DO $pgraft$
 BEGIN
 ${statements.join("\n")}

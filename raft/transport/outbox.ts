@@ -69,23 +69,26 @@ export class PeerOutbox {
     this.close();
     this.#sincePingMs = Infinity;
     let opened: ReadableStreamDefaultController<Uint8Array>;
-    return new ReadableStream({
-      start: (controller) => {
-        opened = controller;
-        this.#stream = controller;
+    return new ReadableStream(
+      {
+        start: (controller) => {
+          opened = controller;
+          this.#stream = controller;
+        },
+        pull: () => {
+          this.#isPulled = true;
+          this.#flush();
+        },
+        cancel: () => {
+          // A newer stream may have replaced this one.
+          if (this.#stream !== opened) return;
+          // Forget the stream first, because closing a cancelled stream throws.
+          this.#stream = null;
+          this.close();
+        },
       },
-      pull: () => {
-        this.#isPulled = true;
-        this.#flush();
-      },
-      cancel: () => {
-        // A newer stream may have replaced this one.
-        if (this.#stream !== opened) return;
-        // Forget the stream first, because closing a cancelled stream throws.
-        this.#stream = null;
-        this.close();
-      },
-    }, { highWaterMark: 0 });
+      { highWaterMark: 0 },
+    );
   }
 
   /** Ends the stream, and drops the queued frames. */

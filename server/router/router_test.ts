@@ -296,9 +296,10 @@ Deno.test("a router sends readers to the primary if no standby can be reached", 
 });
 
 Deno.test("a router does not send readers to the primary if the fallback is disabled", async () => {
-  await using fixture = await openRouterFixture({ readOnlyFallback: false, waitTimeoutMs: 200 }, {
-    seen: reportsByMember([1, routedPrimaryReport(1, 1)]),
-  });
+  await using fixture = await openRouterFixture(
+    { readOnlyFallback: false, waitTimeoutMs: 200 },
+    { seen: reportsByMember([1, routedPrimaryReport(1, 1)]) },
+  );
 
   const text = await refusalOfLogin(fixture, "read_only");
 

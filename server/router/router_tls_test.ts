@@ -112,12 +112,17 @@ async function startRouter(
   members: ReturnType<typeof routedMember>[],
   phase: () => ClusterPhase = () => HEALTHY_CLUSTER.phase,
 ): Promise<Router> {
-  return await startTestRouter(settings, "", {
-    electionTimeoutMs: () => NEVER_MS,
-    state: () => routedState(phase(), HEALTHY_CLUSTER.grant, members),
-    observations: () => HEALTHY_CLUSTER.seen,
-    confirm: () => Promise.resolve(),
-  }, { ...await authority.issue("router"), ca: authority.ca });
+  return await startTestRouter(
+    settings,
+    "",
+    {
+      electionTimeoutMs: () => NEVER_MS,
+      state: () => routedState(phase(), HEALTHY_CLUSTER.grant, members),
+      observations: () => HEALTHY_CLUSTER.seen,
+      confirm: () => Promise.resolve(),
+    },
+    { ...await authority.issue("router"), ca: authority.ca },
+  );
 }
 
 interface LoginOptions {

@@ -80,10 +80,11 @@ export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
     ...commandsOf(KV, operations.map(encodeKvOperation)),
     ...commandsOf(REPLICATED_LOG, [value]),
     ...commandsOf(MEMBER_TABLE, [{ id, name, api: `${name}:8008`, kind: "database", version: "0.1.0", maxLevel: 1 }]),
-    ...commandsOf(CLUSTER_SECRET, [{ type: "rotate", secret: name, unknownTo: [] }, {
-      type: "depart",
-      departure: { id: 1, incarnation: miss, cause: "removal" },
-    }, { type: "rotate", secret: name, unknownTo: [miss] }]),
+    ...commandsOf(CLUSTER_SECRET, [
+      { type: "rotate", secret: name, unknownTo: [] },
+      { type: "depart", departure: { id: 1, incarnation: miss, cause: "removal" } },
+      { type: "rotate", secret: name, unknownTo: [miss] },
+    ]),
     ...commandsOf(LOST_SITE, [{ epoch: id, atMs, members: [{ id, address: `${name}:7400`, incarnation: 7 }] }]),
     ...commandsOf(TOKENS, [
       { type: "create", token: sampleToken(name, atMs) },

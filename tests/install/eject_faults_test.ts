@@ -69,8 +69,10 @@ Deno.test("ejecting a cleanly stopped primary", (t) =>
     await customize(cluster, node);
     const timeline = await valueOn(node, TIMELINE);
 
-    await t.step("is refused while pgraft runs", () =>
-      assertRefused(run, "eject --yes", /pgraft is still running on node1/));
+    await t.step(
+      "is refused while pgraft runs",
+      () => assertRefused(run, "eject --yes", /pgraft is still running on node1/),
+    );
 
     await t.step("is refused while only PostgreSQL runs", async () => {
       await run("stop");
@@ -159,8 +161,7 @@ Deno.test("ejecting a cleanly stopped primary", (t) =>
 
     await t.step("keeps the pg_hba rule that rejects postgres, and not the removed one for app", async () => {
       await assertRejects(
-        () =>
-          node.connect("template1"),
+        () => node.connect("template1"),
         Error,
         "rejects connection",
       );

@@ -96,9 +96,12 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
       const removed = rules[positionOf(rules, name)];
       const line = `This rule will no longer apply to new sessions: ${removed?.rule ?? HIDDEN_VALUE}`;
       if (!await session.mayProceed(options, [line])) return;
-      return await submitConfigChange(session, "POST /v1/config", { hba: { [name]: null } }, {
-        expect: config.version,
-      });
+      return await submitConfigChange(
+        session,
+        "POST /v1/config",
+        { hba: { [name]: null } },
+        { expect: config.version },
+      );
     },
   }),
 ];

@@ -140,13 +140,17 @@ async function unpack(dataDir: string, { failAt = "", files = INCREMENTAL.files 
     readKeys.push(key);
     return (await REPOSITORY.read(key))?.slice() ?? null;
   };
-  await unpackBackup({ ...PLAN, store: { ...REPOSITORY, read } }, { ...manifestOf(INCREMENTAL), files }, {
-    binaries: { major: 18 } as Binaries,
-    dataDir,
-    purpose: "node",
-    signal: new AbortController().signal,
-    onProgress: () => {},
-  });
+  await unpackBackup(
+    { ...PLAN, store: { ...REPOSITORY, read } },
+    { ...manifestOf(INCREMENTAL), files },
+    {
+      binaries: { major: 18 } as Binaries,
+      dataDir,
+      purpose: "node",
+      signal: new AbortController().signal,
+      onProgress: () => {},
+    },
+  );
   return readKeys.filter((key) => !key.includes("manifest"));
 }
 

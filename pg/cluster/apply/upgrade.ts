@@ -53,9 +53,10 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
       if (stage !== "paused" || upgrade.leftOut.includes(command.id)) {
         return "The node is no longer being upgraded in place";
       }
-      return record({ kind: "left_out", member: command.id, text: command.why }, {
-        leftOut: [...upgrade.leftOut, command.id],
-      });
+      return record(
+        { kind: "left_out", member: command.id, text: command.why },
+        { leftOut: [...upgrade.leftOut, command.id] },
+      );
     case "fail":
       return isUncommitted(upgrade)
         ? fail(state, upgrade, command.why, atMs)
@@ -66,10 +67,7 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
       return upgrade.kept ? releaseRollbackStandby(state, upgrade, atMs) : "No node is kept on the old version";
     case "analyzed":
       if (!awaitsAnalysis(upgrade)) return "The upgrade is not waiting for ANALYZE";
-      return record({ kind: "analyzed" }, {
-        isAnalyzed: true,
-        notes: [...upgrade.notes, ...command.notes],
-      });
+      return record({ kind: "analyzed" }, { isAnalyzed: true, notes: [...upgrade.notes, ...command.notes] });
     case "analysis_failed": {
       if (!awaitsAnalysis(upgrade)) return "The upgrade is not waiting for ANALYZE";
       const count = upgrade.failedAnalyses + 1;
@@ -223,9 +221,11 @@ function fail(state: ClusterState, upgrade: Upgrade, why: UpgradeFailure, atMs: 
   const { phase } = state;
   const failed = recordEvent(state, upgrade, { kind: "failed", why }, atMs, { stage: "failed", notes: [] });
   if (upgrade.stage === "paused") {
-    return withNextAttempt(failed, { kind: "restart", target: upgrade.primary.id }, {
-      detail: { kind: "upgrade_failed", why },
-    });
+    return withNextAttempt(
+      failed,
+      { kind: "restart", target: upgrade.primary.id },
+      { detail: { kind: "upgrade_failed", why } },
+    );
   }
   if (upgrade.stage === "holding" && phase.kind === "open") {
     // The primary is still serving, so it is enough to cancel its planned stop.

@@ -140,9 +140,11 @@ export class WalDisk {
       const sharesLiveWal = target !== null && path !== live && target === await linkTarget(live);
       if (target !== null && !sharesLiveWal) {
         if (MANAGED_NAME.test(basename(target))) await destroyPath(target, reason);
-        else {this.log("warning", "old_wal_not_removed", "Keeping an old WAL directory that pgraft did not create", {
+        else {
+          this.log("warning", "old_wal_not_removed", "Keeping an old WAL directory that pgraft did not create", {
             path: target,
-          });}
+          });
+        }
       }
       await destroyPath(path, reason);
     }

@@ -316,9 +316,11 @@ async function newPrimary(command: FakeState["command"]): Promise<Primary> {
     const name = walFileOf(instance, range);
     return Promise.resolve(state.missing.has(name) ? null : new TextEncoder().encode(name));
   };
-  const archiveCommand = new ArchiveCommandFeeder(await memberIn(root, state), { read }, {
-    limitBytes: BACKLOG_SEGMENTS * SEGMENT_BYTES,
-  });
+  const archiveCommand = new ArchiveCommandFeeder(
+    await memberIn(root, state),
+    { read },
+    { limitBytes: BACKLOG_SEGMENTS * SEGMENT_BYTES },
+  );
   return {
     state,
     path,

@@ -237,12 +237,15 @@ async function withWorker(test: (fixture: WorkerFixture) => Promise<void>, clock
   const refuse = (): Promise<never> => Promise.reject(new Error("The task ran in the parent"));
   const cancellation = new AbortController();
   let storedBytes = 0;
-  const { run } = pool.storeFor({ create: refuse, read: refuse, list: refuse, remove: refuse }, {
-    archive: ARCHIVE.id,
-    protection: () => protection,
-    retry: { signal: cancellation.signal, onProgress: () => {} },
-    onStored: (bytes) => storedBytes += bytes,
-  });
+  const { run } = pool.storeFor(
+    { create: refuse, read: refuse, list: refuse, remove: refuse },
+    {
+      archive: ARCHIVE.id,
+      protection: () => protection,
+      retry: { signal: cancellation.signal, onProgress: () => {} },
+      onStored: (bytes) => storedBytes += bytes,
+    },
+  );
   const source = { id: "1", dataDir, secretPaths: [], parent: null, maxRate: 0, major: 18, superuser: "postgres" };
   const server = { config: null, startLsn: 1, hasChecksums: false, databases: {}, databaseNames: {} };
   await test({

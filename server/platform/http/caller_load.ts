@@ -160,24 +160,27 @@ export class OpenRequest {
     const reader = stream.getReader();
     const cancel = (): Promise<void> => reader.cancel().finally(this.close);
     // With a high-water mark of 0 nothing is read ahead, so a pull means that the previous chunk has been consumed.
-    return new ReadableStream({
-      pull: async (controller) => {
-        this.resize(0);
-        const { value } = await reader.read().catch((error) => {
-          this.close();
-          throw error;
-        });
-        if (value === undefined || !isAllowed()) {
-          await cancel();
-          controller.close();
-          return;
-        }
+    return new ReadableStream(
+      {
+        pull: async (controller) => {
+          this.resize(0);
+          const { value } = await reader.read().catch((error) => {
+            this.close();
+            throw error;
+          });
+          if (value === undefined || !isAllowed()) {
+            await cancel();
+            controller.close();
+            return;
+          }
 
-        this.resize(RESPONSE_COPIES * value.length);
-        controller.enqueue(value);
+          this.resize(RESPONSE_COPIES * value.length);
+          controller.enqueue(value);
+        },
+        cancel,
       },
-      cancel,
-    }, { highWaterMark: 0 });
+      { highWaterMark: 0 },
+    );
   }
 
   /** Ends the request. A second call does nothing. It is bound, so that it can be passed as a callback. */

@@ -40,13 +40,16 @@ interface StreamSource<T> {
 export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
   // The stream calls `start` synchronously. With a high-water mark of 0, it calls `pull` only for a pending read.
   let follower: Follower<T>;
-  return new ReadableStream<T>({
-    start(controller): void {
-      follower = new Follower(source, controller);
+  return new ReadableStream<T>(
+    {
+      start(controller): void {
+        follower = new Follower(source, controller);
+      },
+      pull: () => follower.pull(),
+      cancel: () => follower.release(),
     },
-    pull: () => follower.pull(),
-    cancel: () => follower.release(),
-  }, { highWaterMark: 0 });
+    { highWaterMark: 0 },
+  );
 }
 
 /** Copies a source's messages into one stream, one batch for each read of the client. */

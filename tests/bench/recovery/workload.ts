@@ -28,8 +28,8 @@ export class Workload implements AsyncDisposable {
   /** `dataSet` may be changed at any time. */
   constructor(private readonly site: Site, public dataSet: DataSet, scale: number) {
     const port = "current_setting('port')::int as port";
-    const read = (): string =>
-      `select ${port}, sum(abalance) from ${this.dataSet}.pgbench_accounts where aid = any (array(
+    const read =
+      (): string => `select ${port}, sum(abalance) from ${this.dataSet}.pgbench_accounts where aid = any (array(
          select 1 + floor(random() * ${scale * ROWS_PER_SCALE})::int from generate_series(1, ${ROWS_PER_READ})))`;
     this.#clients = [
       ...Array.from({ length: READERS }, (_, at) => this.#run(at, read, this.reads, 0)),

@@ -141,22 +141,29 @@ Deno.test("ctl watch", (t) =>
       await assertPrintsUpTo(watcher, 10);
     });
 
-    await step(t, "continues without a gap when the node that it is connected to is killed", () =>
-      whileKilled(cluster, cluster.node(1), async () => {
-        await writeRevisions(cluster, { from: 11, to: 20 });
+    await step(
+      t,
+      "continues without a gap when the node that it is connected to is killed",
+      () =>
+        whileKilled(cluster, cluster.node(1), async () => {
+          await writeRevisions(cluster, { from: 11, to: 20 });
 
-        await assertPrintsUpTo(watcher, 20);
-      }));
+          await assertPrintsUpTo(watcher, 20);
+        }),
+    );
 
-    await step(t, "continues without a gap when the leader is killed", async () =>
-      whileKilled(cluster, await cluster.leader(), async () => {
-        await writeRevisions(cluster, { from: 21, to: 30 });
+    await step(
+      t,
+      "continues without a gap when the leader is killed",
+      async () =>
+        whileKilled(cluster, await cluster.leader(), async () => {
+          await writeRevisions(cluster, { from: 21, to: 30 });
 
-        await assertPrintsUpTo(watcher, 30);
-      }));
+          await assertPrintsUpTo(watcher, 30);
+        }),
+    );
 
-    await step(t, "has repeated nothing after the return of the killed node", () =>
-      assertPrintsUpTo(watcher, 30));
+    await step(t, "has repeated nothing after the return of the killed node", () => assertPrintsUpTo(watcher, 30));
 
     await step(t, "exits on SIGINT", async () => {
       watcher.signal("SIGINT");

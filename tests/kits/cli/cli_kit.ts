@@ -149,13 +149,8 @@ export function startFakeNode(answer: FakeResponder): FakeNode {
 
 /** Creates an error response in the API's format. */
 export function fakeProblem(status: number, code: string, more: Readonly<Record<string, unknown>> = {}): Response {
-  return Response.json({
-    type: "about:blank",
-    title: "Title",
-    status,
-    code,
-    detail: `Detail of ${code}`,
-    request_id: "c0ffee",
-    ...more,
-  }, { status, headers: { "content-type": "application/problem+json" } });
+  return Response.json(
+    { type: "about:blank", title: "Title", status, code, detail: `Detail of ${code}`, request_id: "c0ffee", ...more },
+    { status, headers: { "content-type": "application/problem+json" } },
+  );
 }

@@ -121,12 +121,15 @@ export async function assertSameRows({ cluster, ledger, subscriber }: Subscribed
   const published = new Set(await readRows(primary));
   const rows = await readRows(subscriber);
   const received = new Set(rows);
-  assertEquals({
-    lost: ledger.rows().filter(({ outcome, writer, number }) =>
-      outcome === "acknowledged" && !published.has(`${writer}.${number}`)
-    ),
-    missing: [...published.difference(received)],
-    ahead: [...received.difference(published)],
-    twice: rows.length - received.size,
-  }, { lost: [], missing: [], ahead: [], twice: 0 });
+  assertEquals(
+    {
+      lost: ledger.rows().filter(({ outcome, writer, number }) =>
+        outcome === "acknowledged" && !published.has(`${writer}.${number}`)
+      ),
+      missing: [...published.difference(received)],
+      ahead: [...received.difference(published)],
+      twice: rows.length - received.size,
+    },
+    { lost: [], missing: [], ahead: [], twice: 0 },
+  );
 }

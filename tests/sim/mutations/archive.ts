@@ -46,11 +46,10 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_needed_parent_expires",
     wrong: "A backup expires although a kept one builds on it",
     standsFor: "Only what nothing needs is removed",
-    edits: [{ file: "pg/backup/archive/retention.ts", old: "needed.add(parent);", new: "continue;" }, {
-      file: "pg/backup/archive/catalog.ts",
-      old: "if (child) return",
-      new: "if (false) return",
-    }],
+    edits: [
+      { file: "pg/backup/archive/retention.ts", old: "needed.add(parent);", new: "continue;" },
+      { file: "pg/backup/archive/catalog.ts", old: "if (child) return", new: "if (false) return" },
+    ],
   },
   {
     name: "archive_resumes_past_fork",

@@ -246,11 +246,10 @@ export const PG_SERVER_FAULT_BUGS: readonly PgBug[] = [
     name: "pg_unreachable_wins_again",
     wrong: "A primary that no standby reaches wins again with its unconfirmed tail.",
     standsFor: "R16, R40",
-    edits: [{ file: "pg/policy/candidates.ts", old: '"unreachable", "requested",', new: '"requested",' }, {
-      file: "pg/policy/candidates.ts",
-      old: "[subset.filter(isReady), subset]",
-      new: "[subset]",
-    }],
+    edits: [
+      { file: "pg/policy/candidates.ts", old: '"unreachable", "requested",', new: '"requested",' },
+      { file: "pg/policy/candidates.ts", old: "[subset.filter(isReady), subset]", new: "[subset]" },
+    ],
     seeds: 1,
   },
   {
@@ -334,11 +333,10 @@ export const PG_SERVER_FAULT_BUGS: readonly PgBug[] = [
     name: "pg_primary_start_after_crash",
     wrong: "A winner that has crashed starts as a primary again.",
     standsFor: "R24, R42",
-    edits: [{ file: "pg/policy/local/plan_primary.ts", old: " || !isShutDown(view)) {", new: ") {" }, {
-      file: "pg/policy/local/plan_primary.ts",
-      old: "end?.lsn === grant.startLsn",
-      new: "true",
-    }],
+    edits: [
+      { file: "pg/policy/local/plan_primary.ts", old: " || !isShutDown(view)) {", new: ") {" },
+      { file: "pg/policy/local/plan_primary.ts", old: "end?.lsn === grant.startLsn", new: "true" },
+    ],
     seeds: 1,
   },
   {

@@ -28,11 +28,16 @@ export const STAND_BUGS: readonly StandBug[] = [
     ],
     ["pg/agent/observe/standby.ts", "streaming ? null : this.readWalEnd(", "this.readWalEnd("],
   ),
-  bug("fence_trusts_the_clock", "clock-jumps", [
-    "pg/agent/observe/leader_contact.ts",
-    "hasLeader()) this.#leaderSeenAtMs = nowMs",
-    "hasLeader()) this.#leaderSeenAtMs = Date.now()",
-  ], ["pg/agent/observe/leader_contact.ts", "return this.ctx.nowMs -", "return Date.now() -"]),
+  bug(
+    "fence_trusts_the_clock",
+    "clock-jumps",
+    [
+      "pg/agent/observe/leader_contact.ts",
+      "hasLeader()) this.#leaderSeenAtMs = nowMs",
+      "hasLeader()) this.#leaderSeenAtMs = Date.now()",
+    ],
+    ["pg/agent/observe/leader_contact.ts", "return this.ctx.nowMs -", "return Date.now() -"],
+  ),
   bug("router_keeps_old_sessions", "frozen-node", [
     "server/router/data_path/loop/rerouting.ts",
     "? target.epoch === epoch :",

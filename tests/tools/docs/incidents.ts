@@ -55,14 +55,10 @@ function table(incidents: readonly Incident[], results: Results): string {
     ...resultCells(results.get(id)),
     `${maxDowntimeMs / 1000} s`,
   ]);
-  const head = [["Incident", "Expected outcome", "Result", "Impact", "Downtime", "Bound"], [
-    "---",
-    "---",
-    "---",
-    "---",
-    "---:",
-    "---:",
-  ]];
+  const head = [
+    ["Incident", "Expected outcome", "Result", "Impact", "Downtime", "Bound"],
+    ["---", "---", "---", "---", "---:", "---:"],
+  ];
   return [...head, ...rows].map((cells) => `| ${cells.join(" | ")} |`).join("\n");
 }
 

@@ -18,10 +18,13 @@ const MAX_ERROR_CHARACTERS = 1500;
 const STEP_SEPARATOR = " > ";
 const SLOWEST_CASES = 40;
 
-const ENTITIES: ReadonlyMap<string, string> = new Map([["&lt;", "<"], ["&gt;", ">"], ["&quot;", '"'], ["&apos;", "'"], [
-  "&amp;",
-  "&",
-]]);
+const ENTITIES: ReadonlyMap<string, string> = new Map([
+  ["&lt;", "<"],
+  ["&gt;", ">"],
+  ["&quot;", '"'],
+  ["&apos;", "'"],
+  ["&amp;", "&"],
+]);
 
 function decodeXml(text: string): string {
   return text.replaceAll(/&\w+;/g, (entity) => ENTITIES.get(entity) ?? entity);

@@ -126,7 +126,7 @@ export function untilConnected(nodes: readonly TransportTestNode[]): Promise<voi
     () =>
       nodes.every((node) =>
         [...node.transport.stats().values()].filter((peer) => peer.receivingSinceMs !== null && peer.sending).length ===
-          nodes.length - 1
+        nodes.length - 1
       ),
   );
 }

@@ -43,13 +43,17 @@ export const UPGRADE_EXAMPLES: readonly ApiExample[] = [
   example("/v1/upgrade/level", { dry_run: true }, { from: 1, to: 2 }),
   example("/v1/upgrade/cancel", {}, { upgrade: endedBy("failed", "An operator canceled the upgrade") }),
   example("/v1/upgrade/rollback", { dry_run: true }, { since_ms: AT_MS + 30_000, commits: 12 }),
-  example("/v1/upgrade/finish", {}, {
-    upgrade: {
-      ...endedBy("finished", "Removing the old version's files from all nodes"),
-      rehearsal_ms: 5000,
-      expected_pause_ms: 7500,
-      pause_ms: 7000,
-      analyzed: true,
+  example(
+    "/v1/upgrade/finish",
+    {},
+    {
+      upgrade: {
+        ...endedBy("finished", "Removing the old version's files from all nodes"),
+        rehearsal_ms: 5000,
+        expected_pause_ms: 7500,
+        pause_ms: 7000,
+        analyzed: true,
+      },
     },
-  }),
+  ),
 ];
