@@ -101,9 +101,10 @@ export class WalDisk {
       if (await pathExists(current)) {
         this.log("info", "wal_move_started", "Moving the WAL directory", { destination: target ?? current });
         await copyDurably(current, next);
-        // Synchronous, so that this process does nothing else while there is no pg_wal.
+        // deno-lint-ignore no-sync-fn-in-async-fn -- This process must do nothing else while there is no pg_wal.
         Deno.renameSync(current, join(directory, FORMER));
       }
+      // deno-lint-ignore no-sync-fn-in-async-fn -- The same holds here.
       Deno.renameSync(next, current);
     } finally {
       await this.#cleanUpMove(directory);

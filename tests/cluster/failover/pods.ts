@@ -30,9 +30,9 @@ export class Pods implements AsyncDisposable {
   static async make(): Promise<Pods | null> {
     const pods = new Pods();
     try {
-      Deno.mkdirSync(pods.#path);
-      if (!IS_CGROUP_V1) Deno.writeTextFileSync(join(pods.#path, "cgroup.subtree_control"), "+cpu");
-      for (const path of pods.#paths) Deno.mkdirSync(path);
+      await Deno.mkdir(pods.#path);
+      if (!IS_CGROUP_V1) await Deno.writeTextFile(join(pods.#path, "cgroup.subtree_control"), "+cpu");
+      for (const path of pods.#paths) await Deno.mkdir(path);
       pods.limit(INITIAL_CORES);
       return pods;
     } catch {
