@@ -98,14 +98,12 @@ export class WalDisk {
       await syncPath(directory);
       await createPrivateDir(target ?? next);
       await syncPath(dirname(target ?? next));
-      if (await pathExists(current)) {
+      const hasCurrent = await pathExists(current);
+      if (hasCurrent) {
         this.log("info", "wal_move_started", "Moving the WAL directory", { destination: target ?? current });
         await copyDurably(current, next);
-        // deno-lint-ignore no-sync-fn-in-async-fn -- This process must do nothing else while there is no pg_wal.
-        Deno.renameSync(current, join(directory, FORMER));
       }
-      // deno-lint-ignore no-sync-fn-in-async-fn -- The same holds here.
-      Deno.renameSync(next, current);
+      switchToNextWal(directory, { hasCurrent });
     } finally {
       await this.#cleanUpMove(directory);
     }
@@ -200,4 +198,11 @@ async function copyDurably(from: string, to: string): Promise<void> {
     }
   }
   await syncPath(to);
+}
+
+/** Renames the new pg_wal into place. It is synchronous, so that this process does nothing else while there is none. */
+function switchToNextWal(directory: string, { hasCurrent }: { readonly hasCurrent: boolean }): void {
+  const current = join(directory, CURRENT);
+  if (hasCurrent) Deno.renameSync(current, join(directory, FORMER));
+  Deno.renameSync(join(directory, NEXT), current);
 }
