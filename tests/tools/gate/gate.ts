@@ -13,6 +13,7 @@ import { execute, firstFailure, seedArgsOf } from "./execute.ts";
 import { FIX_TRAILER, type History, readCleanCommit } from "./history.ts";
 import { type GateJob, lockOf, priorityOf } from "./jobs.ts";
 import {
+  cpuTimeRatios,
   elapsedMs,
   type JobStatus,
   openFailure,
@@ -59,8 +60,8 @@ export class Gate {
   #record: readonly Run[];
   /** The runs that decide the jobs' statuses. */
   readonly #runs: Run[];
-  /** For each job of this pass that had passed before: its CPU time divided by the recorded one. */
-  readonly #cpuTimeRatios: number[] = [];
+  /** Every run, for the speed of the CPUs. The record drops a job's runs from before the last release. */
+  readonly #measuredRuns: Run[];
   /** Orders the writes of jobs that end together. */
   #lastWrite: Promise<void> = Promise.resolve();
 
@@ -69,6 +70,7 @@ export class Gate {
     this.candidate = present(history.candidates.at(-1), "a change to shipped code since the last release").commit;
     this.#history = history;
     this.#record = record;
+    this.#measuredRuns = [...record];
     this.#runs = again ? [] : unreleasedRuns(record, history);
   }
 
@@ -92,7 +94,7 @@ export class Gate {
     while (!signal.aborted) {
       const busy = await sampleBusyShare(SCHEDULE_INTERVAL_MS);
       const seconds = (options.deadlineMs - performance.now()) / 1000;
-      const slowdown = currentSlowdown(this.#cpuTimeRatios);
+      const slowdown = currentSlowdown(cpuTimeRatios(this.#measuredRuns));
       const next = nextJob([...queue], [...running.keys()], { cpus: CPUS, busy, slowdown, seconds });
       if (signal.aborted || (!next && running.size === 0)) break;
       const lane = next && freeLanes.shift();
@@ -179,11 +181,7 @@ export class Gate {
   }
 
   #save(run: Run): Promise<void> {
-    const previous = this.#record.findLast(({ job, result }) => job === run.job && result === "passed");
-    if (run.cpus && previous?.cpus) {
-      this.#cpuTimeRatios.push(run.cpus * run.seconds / (previous.cpus * previous.seconds));
-    }
-
+    this.#measuredRuns.push(run);
     this.#runs.push(run);
     this.#record = withRun(this.#record, run, this.#history);
     this.#lastWrite = this.#lastWrite.then(() => writeRecord(REPOSITORY_ROOT, this.#record));

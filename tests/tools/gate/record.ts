@@ -89,6 +89,19 @@ export function statusOf(runs: readonly Run[], job: string, { candidates, fixes 
   return openFailure(runs, job) ? "failed" : "passed";
 }
 
+/** Divides each run's CPU time by that of its job's previous pass. Runs without such a pass are left out. */
+export function cpuTimeRatios(runs: readonly Run[]): number[] {
+  const passedCpuSeconds = new Map<string, number>();
+  const ratios: number[] = [];
+  for (const { job, result, cpus, seconds } of runs) {
+    if (!cpus || !seconds) continue;
+    const previous = passedCpuSeconds.get(job);
+    if (previous) ratios.push(cpus * seconds / previous);
+    if (result === "passed") passedCpuSeconds.set(job, cpus * seconds);
+  }
+  return ratios;
+}
+
 /** The time during which at least one of the runs was in progress. Pauses between the gate's passes do not count. */
 export function elapsedMs(runs: readonly Run[]): number {
   let totalMs = 0;

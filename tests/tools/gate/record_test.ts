@@ -6,7 +6,7 @@
  */
 import { assertEquals, assertThrows } from "@std/assert";
 import type { History } from "./history.ts";
-import { elapsedMs, parseRecord, type Run, statusOf, withRun } from "./record.ts";
+import { cpuTimeRatios, elapsedMs, parseRecord, type Run, statusOf, withRun } from "./record.ts";
 
 const JOB = "unit";
 const MEASUREMENTS = { seconds: 1, cpus: 1, load: 1, seed: null, started: "" };
@@ -90,4 +90,18 @@ Deno.test("elapsedMs() omits a pause between runs", () => {
 
 Deno.test("parseRecord() rejects a damaged line by its number", () => {
   assertThrows(() => parseRecord("{}"), Error, "Line 1");
+});
+
+Deno.test("cpuTimeRatios() compares each run's CPU time with the previous pass of its job", () => {
+  const first = { ...PASS, cpus: 0.5, seconds: 100 };
+  const onlyRunOfOtherJob = { ...PASS, job: "other", cpus: 1, seconds: 7 };
+  const second = { ...PASS, cpus: 0.75, seconds: 200 };
+
+  assertEquals(cpuTimeRatios([first, onlyRunOfOtherJob, second]), [3]);
+});
+
+Deno.test("cpuTimeRatios() does not compare with a failure, which may have ended early", () => {
+  const runs = [{ ...PASS, seconds: 100 }, { ...FAILURE, seconds: 10 }, { ...PASS, seconds: 200 }];
+
+  assertEquals(cpuTimeRatios(runs), [0.1, 2]);
 });
