@@ -38,17 +38,13 @@ const MAX_BUSY_SHARE = 0.75;
 const MAX_CPUS_PER_JOB = 0.9;
 /** The number of finished jobs from which the slowdown is estimated. One alone may have had an expensive seed. */
 const SLOWDOWN_SAMPLES = 5;
-/** Machines commonly differ by less. Jobs then take longer, but their nodes still meet their deadlines. */
-const MIN_SLOWDOWN = 2;
 
 /**
  * Estimates how much slower the CPUs are than when the record was made. It may come from another machine, and the speed
  * of a virtual machine varies. Each ratio is a finished job's CPU time divided by its recorded one, oldest first.
  */
 export function currentSlowdown(ratios: readonly number[]): number {
-  if (ratios.length === 0) return 1;
-  const slowdown = median(ratios.slice(-SLOWDOWN_SAMPLES));
-  return slowdown >= MIN_SLOWDOWN ? slowdown : 1;
+  return ratios.length === 0 ? 1 : Math.max(1, median(ratios.slice(-SLOWDOWN_SAMPLES)));
 }
 
 /** Returns the first job of the queue that may start beside the running ones, if there is one. */

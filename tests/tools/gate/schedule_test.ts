@@ -66,10 +66,9 @@ Deno.test("currentSlowdown() is the median ratio of the last five jobs", () => {
   assertEquals(currentSlowdown([...older, 1.6, 3.7, 5.2, 5.5, 1.5]), 3.7);
 });
 
-Deno.test("currentSlowdown() is 1 before any job has finished, and while jobs need less than twice their CPU time", () => {
+Deno.test("currentSlowdown() is 1 before any job has finished, and if jobs need less CPU time than recorded", () => {
   assertEquals(currentSlowdown([]), 1);
   assertEquals(currentSlowdown([0.5, 0.4, 0.6]), 1);
-  assertEquals(currentSlowdown([1.9]), 1);
 });
 
 Deno.test("nextJob() holds a job back that would take longer than the remaining time", () => {
