@@ -27,11 +27,11 @@ import { queryExtensions } from "../../server/catalog/extensions.ts";
 import { type Drop, inDatabase } from "../../server/catalog/queries.ts";
 import type { Ha } from "../../server/ha/ha.ts";
 import { DatabaseCheck } from "../../server/postgres/database_check.ts";
-import { DatabaseSearch } from "../../server/router/search/database_search.ts";
 import { installExtension } from "../../server/sql/extension.ts";
 import { loadHotSet } from "../../server/warming/loader.ts";
 import { scanHotSet } from "../../server/warming/scan.ts";
 import { LIMIT_MS, PROGRAMS, type TestInstance, withInstances } from "../kits/pg/instance/instance_kit.ts";
+import { createDatabaseSearch } from "../kits/postgres/database_search.ts";
 import { createHostileDatabase, HOSTILE, obstructLogins, takeSprungTraps } from "../kits/postgres/hostile_database.ts";
 import { needing } from "../kits/programs.ts";
 
@@ -121,8 +121,8 @@ const JOBS: readonly Job[] = [
   {
     name: "the router's search for unlogged tables",
     file: "server/router/search/database_search.ts",
-    run: async ({ instance }) => {
-      const { unlogged } = await new DatabaseSearch(() => instance, clock).run(HOSTILE);
+    run: async (primary) => {
+      const { unlogged } = await createDatabaseSearch(primary).run(HOSTILE);
 
       assertStringIncludes(JSON.stringify(unlogged), "carts");
     },

@@ -9,15 +9,15 @@
  * @module
  */
 import { assert, assertEquals, assertRejects } from "@std/assert";
-import { present, systemClock } from "../../base/mod.ts";
+import { present } from "../../base/mod.ts";
 import { InstanceError } from "../../pg/instance/mod.ts";
 import { encodeRawText } from "../../pg/protocol/mod.ts";
 import { queryServer, queryWeakCommits } from "../../server/health/measure/server_facts.ts";
 import { type InspectQuery, withInspectQuery } from "../../server/postgres/inspect.ts";
 import { hasUnreadDefaults, movePresetOf } from "../../server/router/data_path/scripts/database_facts.ts";
-import { DatabaseSearch } from "../../server/router/search/database_search.ts";
 import { type Preset, PRESETS_QUERY } from "../../server/router/search/presets.ts";
 import { LIMIT_MS, PROGRAMS, type TestInstance, waitUntil, withInstances } from "../kits/pg/instance/instance_kit.ts";
+import { createDatabaseSearch } from "../kits/postgres/database_search.ts";
 import {
   createHostileDatabase,
   HOSTILE,
@@ -144,7 +144,8 @@ Deno.test("an oversized default of the database postgres does not keep the agent
 // The router looks a role up by the bytes of a client's startup packet, which `encodeRawText()` produces.
 Deno.test("DatabaseSearch finds the defaults of roles with non-ASCII names", (t) =>
   withInstances(async (kit) => {
-    const { instance } = await kit.primary("a");
+    const primary = await kit.primary("a");
+    const { instance } = primary;
     await instance.query(`create role "zoë"; alter role "zoë" set pgraft.move_sessions = off;
       create role "andré"; alter role "andré" set app.padding = '${"x".repeat(TWO_MB)}'`);
     await instance.query(
@@ -154,7 +155,7 @@ Deno.test("DatabaseSearch finds the defaults of roles with non-ASCII names", (t)
     );
 
     for (const database of ["postgres", "latin"]) {
-      const facts = await new DatabaseSearch(() => instance, systemClock()).run(database);
+      const facts = await createDatabaseSearch(primary).run(database);
 
       await t.step(`it reads a small default in the database ${database}`, () => {
         // movePresetOf() returns a role's default for pgraft.move_sessions.
@@ -177,7 +178,7 @@ Deno.test("DatabaseSearch does not read an oversized definition", (t) =>
   withInstances(async (kit) => {
     const primary = await kit.primary("a");
     await createHostileDatabase(primary);
-    const search = new DatabaseSearch(() => primary.instance, systemClock());
+    const search = createDatabaseSearch(primary);
 
     await t.step("it fails with the name of a function", async () => {
       await createOversized(primary, "create function public.large() returns text language sql as $f$select %L$f$");
@@ -201,14 +202,15 @@ Deno.test("DatabaseSearch does not read an oversized definition", (t) =>
 
 Deno.test("DatabaseSearch accepts a view that joins many wide tables", () =>
   withInstances(async (kit) => {
-    const { instance } = await kit.primary("a");
+    const primary = await kit.primary("a");
+    const { instance } = primary;
     // The SQL is short, but PostgreSQL stores this view as a node tree of about 9 MB.
     const columns = Array.from({ length: 80 }, (_, index) => `column${index} int`);
     const joins = Array.from({ length: 38 }, (_, index) => `join public.wide as alias${index} on true`);
     await instance.query(`create table public.wide (${columns.join()})`);
     await instance.query(`create view public.report as select wide.column0 from public.wide ${joins.join(" ")}`);
 
-    const facts = await new DatabaseSearch(() => instance, systemClock()).run("postgres");
+    const facts = await createDatabaseSearch(primary).run("postgres");
 
     // A blocker is something in the database that keeps the router from moving its sessions.
     assertEquals(facts.blockers, []);
