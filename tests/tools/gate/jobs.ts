@@ -86,6 +86,8 @@ const EXCLUSIVE = [
   "cluster/failover/starved",
   "cluster/router/load",
   "cluster/router/sessions",
+  // Beside another cluster, its five nodes at raised priority leave too little CPU time for PostgreSQL.
+  "cluster/stand/stand",
   "fuzz/floods",
   // Three workers and all their pods share the weight of one cgroup.
   "install/kubernetes",
