@@ -81,7 +81,7 @@ jobs:
     container:
       image: node:26-bookworm
       options: --privileged --init --shm-size=6g --volume /var/lib/containers
-    timeout-minutes: 40
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@93cb6efe18208431cddfb8368fd83d5badbf9bfd # v5.0.1
         with:

@@ -7,7 +7,7 @@
 /** What a test needs, as its folder says. */
 export type Requirement = "nothing" | "postgres" | "cluster";
 
-/** The cluster tests that `.ci/run` adds to the smoke tests, slowest first. Together they must fit into its 15 minutes. */
+/** The cluster tests that `.ci/run` adds to the smoke tests, slowest first. */
 export const CI_CLUSTER_TESTS: readonly string[] = [
   "tests/cluster/router/router_test.ts",
   "tests/cluster/failover/failover_test.ts",
@@ -37,6 +37,12 @@ export const CI_CLUSTER_TESTS: readonly string[] = [
   "tests/fuzz/fuzz_test.ts",
   "tests/fuzz/steps_test.ts",
 ];
+
+/**
+ * No other job runs beside these. The router's test moves dozens of sessions at once, within timeouts that no setting
+ * can extend.
+ */
+export const EXCLUSIVE_TESTS: readonly string[] = ["tests/cluster/router/router_test.ts"];
 
 export function requirementOf(file: string): Requirement {
   if (file.startsWith("tests/postgres/")) return "postgres";

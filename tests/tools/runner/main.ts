@@ -15,8 +15,8 @@ import { CI_CLUSTER_TESTS, isExtended, runsByDefault } from "./levels.ts";
 import { runJobs } from "./run.ts";
 
 const RUNNER_FLAGS = ["--quick", "--extended", "--slowest"];
-/** Clusters mostly wait, so there are more lanes than CPUs. */
-const LANES_PER_CPU = 2;
+/** The smoke tests' clusters mostly wait, so they get more lanes than CPUs. The extended tests keep a CPU busy each. */
+const LANES_PER_CPU = Deno.args.includes("--extended") ? 1 : 2;
 const MAX_LANES = 8;
 
 async function selectJobs(paths: readonly string[]): Promise<TestJob[]> {

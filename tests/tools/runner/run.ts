@@ -14,6 +14,7 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { testCommand } from "./command.ts";
 import { EXIT_INTERRUPTED, interruptSignal } from "./interrupt.ts";
 import type { TestJob } from "./jobs.ts";
+import { EXCLUSIVE_TESTS } from "./levels.ts";
 import { findMemory } from "./memory.ts";
 import { formatProblems, formatSlowest, formatTotals, type TestCase } from "./report.ts";
 
@@ -65,10 +66,8 @@ export async function runJobs(jobs: readonly TestJob[], options: RunOptions): Pr
   if (kinds.has("cluster")) env[BUNDLE_VARIABLE] = await bundleProgram(join(directory, "bundle"));
 
   const cases: TestCase[] = [];
-  const queue = jobs[Symbol.iterator]();
   let done = 0;
-  print(`Running ${jobs.length} groups of tests, ${options.lanes} at a time`);
-  await Promise.all(Array.from({ length: options.lanes }, async (_, lane) => {
+  const runLane = async (queue: Iterable<TestJob>, lane: number): Promise<void> => {
     for (const job of queue) {
       if (interrupt.aborted) return;
       const startMs = performance.now();
@@ -77,9 +76,18 @@ export async function runJobs(jobs: readonly TestJob[], options: RunOptions): Pr
       const seconds = Math.round((performance.now() - startMs) / 1000);
       print(`[${++done}/${jobs.length}] ${job.name}: ${formatTotals(own)} (${seconds} s)`);
     }
-  }));
+  };
+
+  print(`Running ${jobs.length} groups of tests, ${options.lanes} at a time`);
+  await runLane(jobs.filter(isExclusive), 0);
+  const sharedQueue = jobs.filter((job) => !isExclusive(job)).values();
+  await Promise.all(Array.from({ length: options.lanes }, (_, lane) => runLane(sharedQueue, lane)));
   if (interrupt.aborted) return EXIT_INTERRUPTED;
   return conclude(cases, options);
+}
+
+function isExclusive({ files }: TestJob): boolean {
+  return files.some((file) => EXCLUSIVE_TESTS.includes(file));
 }
 
 function conclude(cases: readonly TestCase[], { showsSlowest }: RunOptions): number {
