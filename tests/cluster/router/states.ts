@@ -413,19 +413,48 @@ async function assertCasesMatchDocumentation(): Promise<void> {
   assertEquals([...new Set(tested)], documented);
 }
 
-/** Creates the case's own database and role, both named like `state_07`, if it needs them, and opens its session. */
-async function openSession(cluster: PgCluster, stateCase: StateCase, number: number): Promise<TestSession> {
+const ALL_CASES = Object.values(CASES).flat();
+
+/**
+ * A router waits ten seconds for the search of a database, including the time in the queue. A slow machine cannot
+ * search the databases of all cases in that time, so they take turns.
+ */
+const DATABASES_PER_GROUP = 5;
+
+/** Divides the cases into the groups that switch over together. The first has those of the common database. */
+function groupCases(): StateCase[][] {
+  const withOwnDatabase = ALL_CASES.filter(({ database }) => database);
+  const groups = Map.groupBy(withOwnDatabase, (_, index) => Math.floor(index / DATABASES_PER_GROUP));
+  return [ALL_CASES.filter(({ database }) => !database), ...groups.values()];
+}
+
+/** The name of the case's own database and role, such as `state_07`. */
+function ownNameOf(stateCase: StateCase): string {
+  return `state_${String(ALL_CASES.indexOf(stateCase)).padStart(2, "0")}`;
+}
+
+async function createDatabase(cluster: PgCluster, name: string, sql: string): Promise<void> {
+  const { primary } = await cluster.settled();
+  await primary.query(`create database ${name}`);
+  using connection = await primary.connect(name);
+  await connection.query(sql);
+}
+
+async function dropDatabase(cluster: PgCluster, name: string): Promise<void> {
+  const { primary } = await cluster.settled();
+  await primary.query(`drop database ${name} with (force)`);
+}
+
+/** Creates the case's own database and role, if it needs them, and opens its session. */
+async function openSession(cluster: PgCluster, stateCase: StateCase): Promise<TestSession> {
   const { database, later, isSuperuser } = stateCase;
   const { primary } = await cluster.settled();
-  const ownName = `state_${String(number).padStart(2, "0")}`;
-  if (database) {
-    await primary.query(`create database ${ownName}`);
-    using connection = await primary.connect(ownName);
-    await connection.query(database);
-  }
+  const ownName = ownNameOf(stateCase);
+  if (database) await createDatabase(cluster, ownName, database);
   if (later) await primary.query(`create role ${ownName} login password '${TEST_PASSWORD}' in role first_name`);
 
   // For variety, the cases are spread over the three routers, and every second one uses TLS.
+  const number = ALL_CASES.indexOf(stateCase);
   const { router } = cluster.node(1 + number % 3);
   const tls = number % 2 === 0 ? OVER_TLS : {};
   const sharedRole = isSuperuser ? "postgres" : "app";
@@ -446,19 +475,19 @@ interface OpenCase extends Omit<StateCase, "session"> {
   readonly resultBefore: string | null;
 }
 
-/** Opens the sessions of all cases, which stay open until `stack` is disposed of. */
-async function openAllCases(cluster: PgCluster, stack: AsyncDisposableStack): Promise<OpenCase[]> {
-  const { primary } = await cluster.settled();
-  await primary.query("create database common owner app");
-  await stack.use(await primary.connect("common")).query(COMMON_DATABASE);
-
-  const openCases: OpenCase[] = [];
-  for (const [number, stateCase] of Object.values(CASES).flat().entries()) {
-    const session = stack.use(await openSession(cluster, stateCase, number));
+/** Opens the sessions of the cases, which stay open until `stack` is disposed of. */
+async function openCases(
+  cluster: PgCluster,
+  cases: readonly StateCase[],
+  stack: AsyncDisposableStack,
+): Promise<OpenCase[]> {
+  const opened: OpenCase[] = [];
+  for (const stateCase of cases) {
+    const session = stack.use(await openSession(cluster, stateCase));
     const resultBefore = stateCase.keeps ? await session.value(stateCase.keeps) : null;
-    openCases.push({ ...stateCase, session, resultBefore });
+    opened.push({ ...stateCase, session, resultBefore });
   }
-  return openCases;
+  return opened;
 }
 
 async function assertMoved({ session, keeps, resultBefore, fails }: OpenCase): Promise<void> {
@@ -469,19 +498,13 @@ async function assertMoved({ session, keeps, resultBefore, fails }: OpenCase): P
   for (const error of fails.errors) await assertRejects(() => session.value(fails.query), Error, error);
 }
 
-async function runStepsOnCases(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
-  await t.step("the cases cover the documentation's table", assertCasesMatchDocumentation);
+/** Checks what an operator is told about a database before a switchover, even if it has no session. */
+async function runReportSteps(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
+  // The doctor examines databases in the order of their names until its time is up, so this one comes first.
+  await createDatabase(cluster, "at_risk", `${CREATE_STAGING}; ${CREATE_SET_CONTEXT}`);
 
-  await using stack = new AsyncDisposableStack();
-  const cases = await openAllCases(cluster, stack);
-  const dryRun = await runCtl(cluster, "switchover --dry-run");
-
-  await t.step("a dry run lists an unlogged table with its database and its size", () => {
-    assertMatch(dryRun, /public.staging in state_\d+: \d/);
-  });
-
-  await t.step("a dry run names every reason, except changes that only a new login would show", () => {
-    for (const { ends, later } of cases) if (ends && !later) assertMatch(dryRun, ends);
+  await t.step("a dry run lists an unlogged table with its database and its size", async () => {
+    assertMatch(await runCtl(cluster, "switchover --dry-run"), /public.staging in at_risk: \d/);
   });
 
   await t.step("the doctor names a function that computes a setting name", async () => {
@@ -489,6 +512,20 @@ async function runStepsOnCases(t: Deno.TestContext, cluster: PgCluster): Promise
       const { out } = await tryCtl(cluster, "health doctor");
       return /function\s+public.set_context/.test(out);
     });
+  });
+
+  await dropDatabase(cluster, "at_risk");
+}
+
+/** Takes a group of cases through a dry run and two switchovers. */
+async function runStepsOnGroup(t: Deno.TestContext, cluster: PgCluster, group: readonly StateCase[]): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const cases = await openCases(cluster, group, stack);
+
+  await t.step("a dry run names every reason, except changes that only a new login would show", async () => {
+    const dryRun = await runCtl(cluster, "switchover --dry-run");
+
+    for (const { ends, later } of cases) if (ends && !later) assertMatch(dryRun, ends);
   });
 
   await switchOverAndSettle(cluster);
@@ -500,6 +537,24 @@ async function runStepsOnCases(t: Deno.TestContext, cluster: PgCluster): Promise
   await switchOverAndSettle(cluster);
   for (const openCase of cases.filter(({ ends }) => !ends)) {
     await t.step(`a session moves twice with ${openCase.name}`, () => assertMoved(openCase));
+  }
+}
+
+async function createCommonDatabase(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await primary.query("create database common owner app");
+  using connection = await primary.connect("common");
+  await connection.query(COMMON_DATABASE);
+}
+
+async function runStepsOnCases(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
+  await t.step("the cases cover the documentation's table", assertCasesMatchDocumentation);
+  await runReportSteps(t, cluster);
+
+  await createCommonDatabase(cluster);
+  for (const [index, group] of groupCases().entries()) {
+    await t.step(`group ${index + 1}:`, (t) => runStepsOnGroup(t, cluster, group));
+    for (const stateCase of group) if (stateCase.database) await dropDatabase(cluster, ownNameOf(stateCase));
   }
 
   await t.step("the INSERT that was sent together with a PREPARE has run only once", async () => {
