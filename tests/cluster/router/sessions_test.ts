@@ -24,11 +24,12 @@ const SWITCHOVERS = Number(Deno.env.get("SWITCHOVERS") ?? 100);
 /** Every tenth switchover also meets a transaction that never ends. */
 const OPEN_TRANSACTION_EVERY = 10;
 
-/** The sessions of each driver (psycopg, JDBC, node-postgres), and of each framework (Django, Active Record). */
+/**
+ * The sessions of each driver (psycopg, JDBC, node-postgres), and of each framework (Django, Active Record). That makes
+ * 195. pgbench, the sixth driver, adds another six, for about 200 in all.
+ */
 const DRIVER_SESSIONS = 45;
 const FRAMEWORK_SESSIONS = 30;
-/** 195 sessions. pgbench, the sixth driver, adds another six, for about 200 in all. */
-const POOL_SESSIONS = 3 * DRIVER_SESSIONS + 2 * FRAMEWORK_SESSIONS;
 
 const DRIVERS = join(import.meta.dirname ?? ".", "drivers");
 const PYTHON = "/usr/bin/python3";
@@ -117,19 +118,8 @@ function startNodePostgresPool({ port, size }: { port: number; size: number }): 
   };
 }
 
-/** Starts the five pools, spread over the three routers, and returns them as one. */
-function startAllPools(cluster: PgCluster): Pool & AsyncDisposable {
-  const portOfNode = (id: number): number => cluster.node(id).router.readWrite;
-  const java = ["java", "-cp", JDBC_DRIVER];
-  const pools = [
-    startProgramPool([PYTHON, join(DRIVERS, "pool.py")], { port: portOfNode(1), size: DRIVER_SESSIONS }),
-    startProgramPool([...java, join(DRIVERS, "Pool.java")], { port: portOfNode(2), size: DRIVER_SESSIONS }),
-    startNodePostgresPool({ port: portOfNode(3), size: DRIVER_SESSIONS }),
-    startProgramPool([PYTHON, join(DRIVERS, "django_pool.py")], { port: portOfNode(2), size: FRAMEWORK_SESSIONS }),
-    startProgramPool(["ruby", join(DRIVERS, "active_record.rb")], { port: portOfNode(3), size: FRAMEWORK_SESSIONS }),
-  ];
-  const stop = async (): Promise<string[]> => (await Promise.all(pools.map((pool) => pool.stop()))).flat();
-  return { stop, [Symbol.asyncDispose]: async () => void await stop() };
+async function stopPools(pools: readonly Pool[]): Promise<string[]> {
+  return (await Promise.all(pools.map((pool) => pool.stop()))).flat();
 }
 
 /** Runs SQL on the current primary, and returns the first column. */
@@ -138,16 +128,38 @@ async function queryPrimary(cluster: PgCluster, sql: string): Promise<unknown[]>
   return (await primary.query(sql)).rows.map(([value]) => value);
 }
 
-/** Waits until every session has inserted a row. On a timeout, it throws the sessions' errors. */
-async function untilAllSessionsWrite(cluster: PgCluster, pools: Pool): Promise<void> {
+/** Waits until so many sessions have inserted a row. On a timeout, it throws the sessions' errors. */
+async function untilSessionsWrite(cluster: PgCluster, pools: readonly Pool[], count: number): Promise<void> {
   try {
-    await untilTrue("all sessions write", async () => {
+    await untilTrue(`${count} sessions write`, async () => {
       const names = await queryPrimary(cluster, "select distinct client from turns");
-      return names.length === POOL_SESSIONS;
+      return names.length === count;
     });
   } catch (cause) {
-    const errors = (await pools.stop()).filter((line) => line.includes("failed"));
+    const errors = (await stopPools(pools)).filter((line) => line.includes("failed"));
     throw new Error(errors.join("\n"), { cause });
+  }
+}
+
+/**
+ * Starts the five pools, spread over the three routers, and adds them to `pools`. They start one after another: loading
+ * all runtimes at once would starve the nodes of CPU time, and logins may then fail.
+ */
+async function startAllPools(cluster: PgCluster, pools: Pool[]): Promise<void> {
+  const plans = [
+    { node: 1, size: DRIVER_SESSIONS, command: [PYTHON, join(DRIVERS, "pool.py")] },
+    { node: 2, size: DRIVER_SESSIONS, command: ["java", "-cp", JDBC_DRIVER, join(DRIVERS, "Pool.java")] },
+    // node-postgres runs in this process.
+    { node: 3, size: DRIVER_SESSIONS, command: null },
+    { node: 2, size: FRAMEWORK_SESSIONS, command: [PYTHON, join(DRIVERS, "django_pool.py")] },
+    { node: 3, size: FRAMEWORK_SESSIONS, command: ["ruby", join(DRIVERS, "active_record.rb")] },
+  ];
+  let sessionCount = 0;
+  for (const { node, size, command } of plans) {
+    const options = { port: cluster.node(node).router.readWrite, size };
+    pools.push(command ? startProgramPool(command, options) : startNodePostgresPool(options));
+    sessionCount += size;
+    await untilSessionsWrite(cluster, pools, sessionCount);
   }
 }
 
@@ -184,7 +196,7 @@ const ROWS_PER_SESSION = `select client || ' ' || count(*) from turns
 const OPTIONS: PgClusterOptions = {
   // As under systemd, each node has an autogroup of its own.
   areServices: true,
-  // All sessions log in at once, which takes long on a busy machine.
+  // A pool's sessions log in at once, which takes long on a busy machine.
   parameters: { max_connections: "300", authentication_timeout: "60" },
   flags: { "router-session-settings": "app.tenant", "router-startup-timeout": "60s", "router-max-logins": "300" },
 };
@@ -195,10 +207,12 @@ Deno.test("with 200 sessions of six drivers,", (t) =>
     await queryPrimary(cluster, "create table turns (client text, turn int); grant all on turns to app");
     await requireDrivers();
     using _priority = raiseClientPriority();
-    await using pools = startAllPools(cluster);
+    const pools: Pool[] = [];
+    await using stack = new AsyncDisposableStack();
+    stack.defer(async () => void await stopPools(pools));
 
     await runSteps(t, cluster, [
-      ["every session starts to write", () => untilAllSessionsWrite(cluster, pools)],
+      ["every session starts to write", () => startAllPools(cluster, pools)],
 
       [`pgbench sees no error in ${SWITCHOVERS} switchovers followed by a rolling restart`, async () => {
         await underPgbench(cluster, async () => {
@@ -208,7 +222,7 @@ Deno.test("with 200 sessions of six drivers,", (t) =>
       }],
 
       ["every other session has survived them with exactly the rows that it has counted", async () => {
-        const countedByClients = await pools.stop();
+        const countedByClients = await stopPools(pools);
 
         const countedInTable = await queryPrimary(cluster, ROWS_PER_SESSION);
 
