@@ -66,6 +66,8 @@ async function switchOver({ cluster, before: { primary } }: FaultUnderLoad, stat
 }
 
 async function powerCycle(nodes: readonly PgNode[]): Promise<void> {
+  // Finding a node's processes takes long enough for the remaining nodes to begin a failover, unless they are frozen.
+  for (const node of nodes) node.agent.freeze();
   await Promise.all(nodes.map((node) => node.kill()));
   for (const node of nodes) node.restart();
 }
