@@ -39,8 +39,8 @@ export const CI_CLUSTER_TESTS: readonly string[] = [
 ];
 
 /**
- * No other job runs beside these. The router's test moves dozens of sessions at once, within timeouts that no setting
- * can extend.
+ * `deno task test` runs no other job beside these; the gate has a list of its own. The router's test moves dozens of
+ * sessions at once, within timeouts that no setting can extend.
  */
 export const EXCLUSIVE_TESTS: readonly string[] = ["tests/cluster/router/router_test.ts"];
 
