@@ -198,6 +198,15 @@ async function fillStandbyDisks(cluster: PgCluster, primary: PgNode, standbys: r
   }
 }
 
+/** Restarts a node whose disk is full, so that PostgreSQL cannot even write its lock file. */
+async function restartWithoutFreeSpace(node: PgNode): Promise<void> {
+  await node.kill();
+  // PostgreSQL would delete a stale lock file, and reuse its space.
+  await runTool(["rm", "-f", join(node.dataDir, "postmaster.pid")]);
+  await fillDisk(join(node.agent.directory, "filler"));
+  node.restart();
+}
+
 /** Waits until status suggests a command that rebuilds a node, and returns it. */
 function untilSuggestedReinit(cluster: PgCluster, { id }: PgNode): Promise<string> {
   return until(async () => {
@@ -215,8 +224,8 @@ testWithMounts("when the disks of both standbys fill up", THREE_NODES, async (cl
   // Clients insert rows throughout, and no acknowledged row may be lost.
   await underLoad(cluster, async ({ ledger, before: { primary, epoch } }) => {
     await fillStandbyDisks(cluster, primary, standbys);
-    // A server may also survive, and only lose its WAL receiver.
-    if (first.postmaster()) first.killPostmaster();
+    // A server may also survive, and only lose its WAL receiver. At least one must be unable to start.
+    await restartWithoutFreeSpace(first);
     await untilState(cluster, first, /failed/);
 
     await step("the runbook's diagnosis suggests reinit --discard", async () => {
