@@ -85,6 +85,7 @@ const EXCLUSIVE = [
   "cluster/failover/quota",
   "cluster/failover/starved",
   "cluster/router/load",
+  "cluster/router/router",
   "cluster/router/sessions",
   // Beside another cluster, its five nodes at raised priority leave too little CPU time for PostgreSQL.
   "cluster/stand/stand",
